@@ -152,13 +152,13 @@ def is_other_vendor(name: str) -> bool:
 
 def memory_gb(name: str) -> float | None:
     """Return a GPU's memory size from its name (``A100-SXM4-80GB``) or from the table. None if it is unknown."""
-    parsed, known = parse_gpu_name(name), find_model(name)
+    parsed, model = parse_gpu_name(name), find_model(name)
     if parsed.mig is not None:
         return parsed.memory_gb if parsed.mig else None
-    if known is None:
+    if model is None:
         return parsed.memory_gb
-    is_cpu_memory = parsed.model in MODULES_WITH_CPU and parsed.memory_gb not in known.other_sizes_gb
-    return known.vram_gb if parsed.memory_gb is None or is_cpu_memory else parsed.memory_gb
+    is_cpu_memory = parsed.model in MODULES_WITH_CPU and parsed.memory_gb not in model.other_sizes_gb
+    return model.vram_gb if parsed.memory_gb is None or is_cpu_memory else parsed.memory_gb
 
 
 def nominal_gb(name: str, found_gb: float) -> float:

@@ -28,7 +28,7 @@ class CredentialError(ValueError):
 
 def parse_credentials(text: str) -> list[str]:
     """Return the credentials in a file's text, in order. Raises CredentialError if there is none or one is invalid."""
-    found = []
+    credentials = []
     has_comment = False
     for number, raw in enumerate(re.split(r"\r\n|\r|\n", text), 1):
         # Concatenated files have a byte order mark at the start of later lines too.
@@ -37,15 +37,15 @@ def parse_credentials(text: str) -> list[str]:
             has_comment = True
         elif line:
             annotated = ANNOTATED.fullmatch(line)
-            found.append(_checked(annotated[1] if annotated else line, number))
-    if not found and has_comment:
+            credentials.append(_checked(annotated[1] if annotated else line, number))
+    if not credentials and has_comment:
         raise CredentialError(
             "holds no credential, only comments (a line that starts with # is a comment); "
             "put the secret or token on a line of its own"
         )
-    if not found:
+    if not credentials:
         raise CredentialError("holds no credential, it is empty; put the secret or token on a line of its own")
-    return found
+    return credentials
 
 
 def _checked(line: str, number: int) -> str:

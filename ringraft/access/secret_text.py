@@ -75,10 +75,10 @@ def _is_comment(line: str) -> bool:
 
 def _assigned(content: Sequence[str], name: str) -> str | None:
     """Return the value that the lines give to ``name``, or None if they are no list of variables."""
-    found = [one for line in content if (one := _ASSIGNMENT.fullmatch(line))]
-    own = {assigned_value(one["sign"].lstrip()[1:] + one["value"]) for one in found if one["name"] == name}
+    pairs = [one for line in content if (one := _ASSIGNMENT.fullmatch(line))]
+    own = {assigned_value(one["sign"].lstrip()[1:] + one["value"]) for one in pairs if one["name"] == name}
     empty = [one["name"] for line in content if (one := _EMPTY_VARIABLE.fullmatch(line))]
-    is_list = len(found) + len(empty) == len(content)
+    is_list = len(pairs) + len(empty) == len(content)
     if own:
         value = own.pop()
         if own or name in empty or not is_list or value is None:
@@ -88,8 +88,8 @@ def _assigned(content: Sequence[str], name: str) -> str | None:
         empty.append(name)
     if name in empty:
         raise AmbiguousText(f"has no value on the line of {name}; give only the value")
-    is_spaced = len(found) == 1 and found[0]["sign"] == " = "
-    if is_list and (is_spaced or any(_VARIABLE.fullmatch(one["name"]) for one in found)):
+    is_spaced = len(pairs) == 1 and pairs[0]["sign"] == " = "
+    if is_list and (is_spaced or any(_VARIABLE.fullmatch(one["name"]) for one in pairs)):
         raise AmbiguousText(f"has the form NAME=value, but does not set {name}; give only the value")
     return None
 

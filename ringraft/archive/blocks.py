@@ -91,17 +91,17 @@ def schema(connection: sqlite3.Connection) -> bytes:
 
 def ranges(connection: sqlite3.Connection) -> list[Range]:
     """The ranges that have rows."""
-    found: list[Range] = []
+    spans: list[Range] = []
     for table in _tables(connection):
         if table.divided_by is None:
-            found.append((table, 0))
+            spans.append((table, 0))
             continue
         column, low = _quoted(table.divided_by), -(1 << 63)
         sql = f"SELECT MIN({column}) FROM {_quoted(table.name)} WHERE {column} >= ?"
         while low < 1 << 63 and (first := connection.execute(sql, (low,)).fetchone()[0]) is not None:
-            found.append((table, first >> table.bits))
-            low = (found[-1][1] + 1) << table.bits
-    return found
+            spans.append((table, first >> table.bits))
+            low = (spans[-1][1] + 1) << table.bits
+    return spans
 
 
 def blocks(connection: sqlite3.Connection, table: Table, number: int) -> Iterator[tuple[bytes, bytes]]:

@@ -183,14 +183,14 @@ def take_step(connection: sqlite3.Connection, step: Step, in_state: Container[st
         return []
     adopted = dict(connection.execute("SELECT name, adopted_ms FROM sweep"))
     gone = {}
-    for one in step.items:
-        is_counted = any(one.at < adopted[sweep] for sweep in one.sweeps)
-        if is_counted and connection.execute("SELECT 1 FROM spared WHERE key = ?", (one.key,)).fetchone():
+    for item in step.items:
+        is_counted = any(item.at < adopted[sweep] for sweep in item.sweeps)
+        if is_counted and connection.execute("SELECT 1 FROM spared WHERE key = ?", (item.key,)).fetchone():
             continue
-        if one.key in in_state and not is_counted:
-            connection.execute("INSERT OR IGNORE INTO spared VALUES (?)", (one.key,))
+        if item.key in in_state and not is_counted:
+            connection.execute("INSERT OR IGNORE INTO spared VALUES (?)", (item.key,))
         else:
-            gone[one] = is_counted
+            gone[item] = is_counted
     removed = _remove(connection, gone)
     # Reports of games start on a full hour.
     connection.execute("DELETE FROM folded_games WHERE minute < ?", ((step.until_ms // 1000 - SPAN_MAX_S) // 60 - 60,))

@@ -80,12 +80,12 @@ def bodies(
 ) -> tuple[list[bytes], int]:
     """The bodies of the first ``keys`` that reach ``bytes_max``, and how many keys were looked up."""
     sql = f"SELECT body FROM item WHERE key = ? AND {RETRYABLE if only_retryable else 1}"
-    found: list[bytes] = []
+    packed: list[bytes] = []
     size = 0
     for count, key in enumerate(keys, 1):
         for (body,) in connection.execute(sql, (key,)):
-            found.append(body)
+            packed.append(body)
             size += len(body)
         if size >= bytes_max:
-            return found, count
-    return found, len(keys)
+            return packed, count
+    return packed, len(keys)

@@ -241,17 +241,17 @@ class Search:
     def _add_folded(self, connection: sqlite3.Connection, *, is_counted: bool) -> int | None:
         """Add the folded items to the counts and groups. Return the finish time of the last one that might match."""
         query = self._query
-        found = [
+        totals = [
             one
             for one in folding.folded(connection, query.group)
             if query.work_type in (None, one.work_type) and one.last_wall_ms >= (query.since_wall_ms or 0)
         ]
-        for one in found if is_counted else ():
+        for one in totals if is_counted else ():
             self._by_state[one.state] += one.count
             if one.group in self._groups:
                 self._groups[one.group].add(one.state, one.work_type, one.count, one.last_wall_ms)
         state = "FAILED" if query.signature is not None else query.state
-        return max((one.last_wall_ms for one in found if state in (None, one.state)), default=None)
+        return max((one.last_wall_ms for one in totals if state in (None, one.state)), default=None)
 
     def _add_finished(self, counts: Iterable[Count]) -> int:
         """Add the finished items to the counts and groups. Return the number that are listed individually."""

@@ -444,13 +444,13 @@ class Archive:
             connection = self._reader()
         try:
             connection.execute("BEGIN")
-            found = query(connection)
+            result = query(connection)
             connection.execute("COMMIT")
         except BaseException:
             connection.close()
             raise
         self._idle.append(connection)
-        return found
+        return result
 
     # These methods run on the writing thread.
 
@@ -597,14 +597,14 @@ def last_position(connection: sqlite3.Connection) -> int:
 
 
 def rows_after(connection: sqlite3.Connection, after: int, limit: int, bytes_max: int) -> tuple[list[ArchiveRow], int]:
-    found, size, last = [], 0, after
+    page, size, last = [], 0, after
     query = "SELECT rowid, key, state, work_type, grp, node_id, finished_wall_ms, body FROM item WHERE rowid > ? "
     for row in connection.execute(query + "ORDER BY rowid LIMIT ?", (after, limit)):
-        found.append(ArchiveRow(*row[1:]))
+        page.append(ArchiveRow(*row[1:]))
         last, size = row[0], size + len(row[-1])
         if size > bytes_max:
             break
-    return found, last
+    return page, last
 
 
 def _insert(connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:

@@ -76,15 +76,15 @@ def unreachable_reason(address: str) -> str | None:
     host, port = split_address(address)
     if port == 0:
         return "port 0 is not a port that others can connect to; specify the port"
-    found = ip_of(address)
-    if (found is None and host.lower() == "localhost") or (found is not None and found.is_loopback):
+    ip = ip_of(address)
+    if (ip is None and host.lower() == "localhost") or (ip is not None and ip.is_loopback):
         return "a loopback address is reachable only from the same machine"
-    if found is None:
+    if ip is None:
         return None
-    if found.is_unspecified:
+    if ip.is_unspecified:
         return "a wildcard address is only for binding; other machines cannot connect to it"
-    if found.is_multicast or found == ipaddress.IPv4Address("255.255.255.255"):
+    if ip.is_multicast or ip == ipaddress.IPv4Address("255.255.255.255"):
         return "a multicast or broadcast address does not accept connections"
-    if found.is_link_local:
+    if ip.is_link_local:
         return "a link-local address is valid only on its own network link"
     return None

@@ -85,16 +85,16 @@ def number(value: Any) -> Any:
 
     The text is decimal, even with leading zeros, unless it starts with 0x, 0o or 0b.
     """
-    found = value
+    parsed = value
     if isinstance(value, str):
         digits = value.strip().replace("_", "")
         base = 0 if digits.lstrip("+-")[:2] in ("0x", "0o", "0b") else 10
         try:
-            found = int(digits, base) if base == 0 or digits.lstrip("+-").isdecimal() else float(digits)
+            parsed = int(digits, base) if base == 0 or digits.lstrip("+-").isdecimal() else float(digits)
         except ValueError:
             return str(value)
-    if not isinstance(found, int | float):
-        return found
-    if not abs(found) <= sys.float_info.max:  # Also true of NaN.
+    if not isinstance(parsed, int | float):
+        return parsed
+    if not abs(parsed) <= sys.float_info.max:  # Also true of NaN.
         return str(value)
-    return int(found) if isinstance(found, float) and found.is_integer() and abs(found) <= INTEGER_MAX else found
+    return int(parsed) if isinstance(parsed, float) and parsed.is_integer() and abs(parsed) <= INTEGER_MAX else parsed

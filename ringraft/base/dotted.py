@@ -11,11 +11,11 @@ NAME_CHARS_MAX: Final = 200
 
 def flat(nested: Mapping[Any, Any], prefix: str = "") -> dict[str, Any]:
     """The values that are no mappings, by their dotted names."""
-    found: dict[str, Any] = {}
+    leaves: dict[str, Any] = {}
     for key, value in nested.items():
         name = f"{prefix}{key}"[:NAME_CHARS_MAX]
         if isinstance(value, dict):
-            found |= flat(value, f"{name}.")
+            leaves |= flat(value, f"{name}.")
         else:
-            found[name] = value
-    return found
+            leaves[name] = value
+    return leaves

@@ -23,19 +23,19 @@ _CYCLE_S = 146_097 * 86_400
 
 def wall_ms(text: str) -> int | None:
     """Milliseconds since 1970 UTC, or None if ``text`` is invalid. A leap second counts as the end of second 59."""
-    found = _FORM.match(text)
-    if found is None:
+    match = _FORM.match(text)
+    if match is None:
         return None
-    year, month, day, hour, minute, second = map(int, found.groups()[:6])
+    year, month, day, hour, minute, second = map(int, match.groups()[:6])
     try:
         seconds = int(datetime(year or 400, month, day, hour, minute, min(second, 59), tzinfo=UTC).timestamp())
     except ValueError:
         return None
     if year == 0:
         seconds -= _CYCLE_S
-    if found[8]:
-        seconds -= int(found[8] + "1") * (int(found[9]) * 3600 + int(found[10]) * 60)
-    return seconds * 1000 + (999 if second == 60 else int((found[7] or "0")[:3].ljust(3, "0")))
+    if match[8]:
+        seconds -= int(match[8] + "1") * (int(match[9]) * 3600 + int(match[10]) * 60)
+    return seconds * 1000 + (999 if second == 60 else int((match[7] or "0")[:3].ljust(3, "0")))
 
 
 TIME = String(TEXT_CHARS_MAX, 1, what="an RFC 3339 timestamp", format="date-time", parse=wall_ms)

@@ -84,13 +84,13 @@ def escape(name: str) -> str:
     return name.replace("~", "~0").replace("/", "~1")
 
 
-def nearest(name: str, known: Iterable[str], *, likeness: float = 0.6) -> str | None:
+def nearest(name: str, names: Iterable[str], *, likeness: float = 0.6) -> str | None:
     """The known name closest to ``name``, if its similarity (0 to 1) is at least ``likeness``."""
-    name, known = name[:ID_CHARS_MAX], list(known)
+    name, names = name[:ID_CHARS_MAX], list(names)
     words = sorted(name.split("_"))
     # The same words in another order are closer than any typo: ``max_machines``.
-    found = [one for one in known if sorted(one.split("_")) == words and name not in known]
-    found = found or difflib.get_close_matches(name, known, n=1, cutoff=likeness)
+    found = [one for one in names if sorted(one.split("_")) == words and name not in names]
+    found = found or difflib.get_close_matches(name, names, n=1, cutoff=likeness)
     return found[0] if found else None
 
 
@@ -446,19 +446,19 @@ class Object:
             if len(faults) >= FAULTS_MAX:
                 return
             at = f"{pointer}/{escape(name)}" if isinstance(name, str) else pointer
-            known = self.fields.get(name)
-            if known is not None:
+            member = self.fields.get(name)
+            if member is not None:
                 first = len(faults)
-                known.type.explain(item, at, faults)
-                faults[first:] = [known.advised(fault, at) for fault in faults[first:]]
+                member.type.explain(item, at, faults)
+                faults[first:] = [member.advised(fault, at) for fault in faults[first:]]
             elif name in self.refused:
                 faults.append(Fault(at, self.refused[name]))
             elif not self.open:
                 faults.append(Fault(at, f"{shown(name)} is not a known field; {self._hint(name)}", "unknown_field"))
-        for name, known in self.fields.items():
-            if known.required and name not in value:
+        for name, member in self.fields.items():
+            if member.required and name not in value:
                 at = f"{pointer}/{escape(name)}"
-                faults.append(known.advised(Fault(at, "is missing", known.missing_code), at))
+                faults.append(member.advised(Fault(at, "is missing", member.missing_code), at))
         if self.one_of and sum(name in value for name in self.one_of) != 1:
             faults.append(Fault(pointer, f"must have exactly one of {', '.join(self.one_of)}"))
 

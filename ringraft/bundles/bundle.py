@@ -198,8 +198,8 @@ def _walk(walk: _Walk, prefix: str, rules: _Rules, *, is_ignored: bool) -> Itera
     is_kept = not names
     for name in names:
         path, relative = directory / name, prefix + name
-        found = path.lstat()
-        is_directory = stat.S_ISDIR(found.st_mode)
+        info = path.lstat()
+        is_directory = stat.S_ISDIR(info.st_mode)
         verdict = _verdict(relative, rules, is_directory=is_directory)
         is_excluded = is_ignored or verdict is True
         is_tracked = relative in walk.tracked and not _verdict(relative, _own(rules), is_directory=is_directory)
@@ -207,7 +207,7 @@ def _walk(walk: _Walk, prefix: str, rules: _Rules, *, is_ignored: bool) -> Itera
             continue
         if verdict is False:
             walk.wanted.add(relative)
-        if not stat.S_ISREG(found.st_mode) and any(os.path.exists(path / marker) for marker in ENVIRONMENT_MARKERS):
+        if not stat.S_ISREG(info.st_mode) and any(os.path.exists(path / marker) for marker in ENVIRONMENT_MARKERS):
             continue
         if name in IGNORE_FILES:
             is_kept = True  # The usual way to keep an otherwise empty directory in git.
@@ -216,22 +216,22 @@ def _walk(walk: _Walk, prefix: str, rules: _Rules, *, is_ignored: bool) -> Itera
             walk.credentials.append(relative)
             continue
         below = _walk(walk, f"{relative}/", rules, is_ignored=is_excluded)
-        for member in below if is_directory else _leaf(path, relative, found):
+        for member in below if is_directory else _leaf(path, relative, info):
             is_kept = True
             yield member
     if prefix and is_kept:
         yield _member(prefix.removesuffix("/"), tarfile.DIRTYPE, 0o755)
 
 
-def _leaf(path: Path, name: str, found: os.stat_result) -> Iterator[tarfile.TarInfo]:
+def _leaf(path: Path, name: str, info: os.stat_result) -> Iterator[tarfile.TarInfo]:
     """Yield the tar member for a file or a link. Sockets, pipes and devices are skipped, as in git."""
-    if stat.S_ISLNK(found.st_mode):
+    if stat.S_ISLNK(info.st_mode):
         link = _member(name, tarfile.SYMTYPE, 0o777)
         link.linkname = mac_files.name_on_linux(path.parent, os.path.relpath(os.path.realpath(path), path.parent))
         yield link
-    elif stat.S_ISREG(found.st_mode):
-        file = _member(name, tarfile.REGTYPE, _mode(found.st_mode))
-        file.size = found.st_size
+    elif stat.S_ISREG(info.st_mode):
+        file = _member(name, tarfile.REGTYPE, _mode(info.st_mode))
+        file.size = info.st_size
         yield file
 
 

@@ -49,15 +49,15 @@ def is_credential(root: Path, name: str) -> bool:
     """
     path = f"{root}/{name}"
     try:
-        found = os.lstat(path)
+        info = os.lstat(path)
     except OSError:
         return False
-    if stat.S_ISDIR(found.st_mode) or found.st_size > BYTES_MAX:
+    if stat.S_ISDIR(info.st_mode) or info.st_size > BYTES_MAX:
         return False
     *directories, last = name.split("/")
     if _NAME.fullmatch(last) or _CERTIFICATE.fullmatch(name) or not DIRECTORIES.isdisjoint(directories):
         return True
-    content = _content(path) if stat.S_ISREG(found.st_mode) else b""
+    content = _content(path) if stat.S_ISREG(info.st_mode) else b""
     lower_case = content.lower()
     return any(word in lower_case and re.search(pattern, content, re.MULTILINE) for word, pattern in _CONTENTS.items())
 

@@ -39,13 +39,13 @@ def examples() -> dict[str, Path]:
 
 def files_of(example: Path) -> list[Path]:
     """Return an example's files, without the bytecode and environments that installing or running it has left."""
-    found: list[Path] = []
+    files: list[Path] = []
     for path in sorted(example.iterdir()):
         if path.is_file() and not mac_files.is_metadata(path):
-            found.append(path)
+            files.append(path)
         elif _is_source_directory(path):
-            found += files_of(path)
-    return found
+            files += files_of(path)
+    return files
 
 
 def _is_source_directory(path: Path) -> bool:

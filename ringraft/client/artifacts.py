@@ -138,16 +138,16 @@ def has_last_checkpoint(item: WorkItem) -> bool:
 
 async def group_items(client: Client, group: str) -> list[WorkItem]:
     """The items of a group, including archived ones. Raises TransferError when there are none."""
-    found: dict[str, WorkItem] = {}
+    items: dict[str, WorkItem] = {}
     # Read the queue first, so that an item that is archived between the two reads is still found.
     for item in [
         *await Items(client).all(group=group, consistency="leader"),
         *await Items(client).history(group=group),
     ]:
-        found.setdefault(item["work_id"], item)
-    if not found:
+        items.setdefault(item["work_id"], item)
+    if not items:
         raise TransferError(f"there is no item in the group {group}")
-    return list(found.values())
+    return list(items.values())
 
 
 def plan(items: Iterable[WorkItem], to: Path, *, by_item: bool) -> list[Artifact]:

@@ -86,25 +86,25 @@ class Submission:
             raise ValueError("--array and --each cannot be used together; each row already has an {index}")
         arguments, env = new_variables(command, env)
         common = common_config(arguments, setup, env, secret_names)
-        found = cls([common], None if workdir is None else Path(workdir), inputs_by_name(inputs))
-        listed = input_kinds(found.inputs)
-        listed |= JobConfig.fields(setup_files=setup_files_in(setup_files, setup, found.workdir))
+        request = cls([common], None if workdir is None else Path(workdir), inputs_by_name(inputs))
+        listed = input_kinds(request.inputs)
+        listed |= JobConfig.fields(setup_files=setup_files_in(setup_files, setup, request.workdir))
         listed |= JobConfig.fields(discard=checked_patterns(discard))
         common |= {name: names for name, names in listed.items() if names}
-        check_config(common, found.inputs)
-        if found.workdir is not None and not found.workdir.is_dir():
+        check_config(common, request.inputs)
+        if request.workdir is not None and not request.workdir.is_dir():
             raise ValueError(f"--workdir {workdir} is not a directory")
         used = run_config.used_placeholders(common)
         if array is not None:
-            found.configs = [common | JobConfig.fields(index=index) for index in _indexes(array)]
+            request.configs = [common | JobConfig.fields(index=index) for index in _indexes(array)]
         elif each is not None:
             rows = _rows(each, commas)
-            found.configs = _configs_of_rows(common, rows, used, found.inputs)
-            found.warnings += rows.warnings
-        found.warnings += placeholder_warnings(used, found.configs[0]) + found._file_warnings(arguments)
+            request.configs = _configs_of_rows(common, rows, used, request.inputs)
+            request.warnings += rows.warnings
+        request.warnings += placeholder_warnings(used, request.configs[0]) + request._file_warnings(arguments)
         if not setup:  # A setup may fetch the script.
-            found.warnings += found._script_warnings(arguments)
-        return found
+            request.warnings += request._script_warnings(arguments)
+        return request
 
     def _file_warnings(self, command: list[str]) -> list[str]:
         """Return a warning for each argument that names a local file which will not exist on the worker."""

@@ -128,11 +128,11 @@ ON_LOOP_BYTES_MAX: Final = 32 * 1024
 
 async def read_log(log: RaftLog, first: int, limit: int) -> list[LoggedEntry]:
     """Decode up to ``limit`` entries from ``first`` on, within ``READ_BYTES_MAX``."""
-    found: list[LoggedEntry] = []
+    entries: list[LoggedEntry] = []
     size = 0
     for command, index, term in log.entries(first, limit):
         size += len(command)
-        if found and size > READ_BYTES_MAX:
+        if entries and size > READ_BYTES_MAX:
             break
         entry = None
         if command[:1] in (ENTRY, CHANGE):
@@ -141,5 +141,5 @@ async def read_log(log: RaftLog, first: int, limit: int) -> list[LoggedEntry]:
             else:
                 entry = decode_entry(command[1:])
                 await asyncio.sleep(0)
-        found.append(LoggedEntry(index, term, len(command), entry))
-    return found
+        entries.append(LoggedEntry(index, term, len(command), entry))
+    return entries

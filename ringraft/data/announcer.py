@@ -123,7 +123,7 @@ class Announcer:
         """
         self._again_s = math.inf
         try:
-            found = await self._changes()
+            changes = await self._changes()
             room_bytes = await self._files.on_disk(self._files.store.offered_bytes)
             room_files = await self._files.on_disk(self._files.store.room_files)
         except OSError as fault:
@@ -135,13 +135,13 @@ class Announcer:
         body = fields_of(lambda: FileAnnouncement)(
             node_id=self._node_id,
             catalog=self._catalog,
-            is_all=found.is_all,
+            is_all=changes.is_all,
             room_bytes=max(0, room_bytes),
             files=[
                 announced(sha256=name, size_bytes=file.size_bytes, age_s=round(max(0.0, now_s - file.used_wall_s), 1))
-                for name, file in found.new.items()
+                for name, file in changes.new.items()
             ],
-            gone=found.gone,
+            gone=changes.gone,
             faults=faults,
             room_files=if_given(max(0, room_files) if self._tells_room_files and room_files is not None else None),
             deficit_bytes=if_given(max(0, -room_bytes) if self._tells_deficit else None),
@@ -159,8 +159,8 @@ class Announcer:
             self._catalog, self._announced = None, {}
             return True
         self._catalog = answer["catalog"]
-        self._announced |= found.announced
-        self._has_backlog = not found.is_all
+        self._announced |= changes.announced
+        self._has_backlog = not changes.is_all
         del self._faults[: len(faults)]
         self._again_s = answer.get("again_s") or math.inf
         await self._carry_out(answer)

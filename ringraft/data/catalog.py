@@ -168,19 +168,19 @@ class Catalog:
 
     def _put(self, report: NodeReport, sha256: str, size_bytes: int, since_s: float, *, is_voter: bool) -> None:
         shard = self._shard(sha256)
-        known = shard.get(sha256, 0)
-        if not known and self._count >= FILES_MAX:
+        packed = shard.get(sha256, 0)
+        if not packed and self._count >= FILES_MAX:
             report.untracked += 1
             return
-        holders, since = known >> _HOLDERS, min(max(1, round(since_s * 1000) + _ZERO_MS), _FIELD)
+        holders, since = packed >> _HOLDERS, min(max(1, round(since_s * 1000) + _ZERO_MS), _FIELD)
         # If nodes report different sizes, trust a voter.
-        size = min(size_bytes, _FIELD) if is_voter or not known else known & _FIELD
+        size = min(size_bytes, _FIELD) if is_voter or not packed else packed & _FIELD
         if not holders & report.bit:
             report.files += 1
             report.size_bytes += size
             report.disk_bytes += disk_bytes(size)
-        voter_since = max(known >> 2 * _BITS & _FIELD, since if is_voter else 0)
-        since = max(known >> _BITS & _FIELD, since)
+        voter_since = max(packed >> 2 * _BITS & _FIELD, since if is_voter else 0)
+        since = max(packed >> _BITS & _FIELD, since)
         self._set(shard, sha256, (holders | report.bit) << _HOLDERS | voter_since << 2 * _BITS | since << _BITS | size)
 
     def _drop(self, report: NodeReport, sha256: str) -> None:
@@ -286,13 +286,13 @@ class Catalog:
 
     def in_transit(self, now_s: float) -> dict[str, frozenset[str]]:
         """Return the nodes that have an order to fetch each file. Drops expired orders."""
-        found: dict[str, set[str]] = {}
+        targets: dict[str, set[str]] = {}
         for node_id, orders in self._orders.items():
             for sha256 in [name for name, order in orders.items() if order.until_s <= now_s]:
                 del orders[sha256]
             for sha256 in orders:
-                found.setdefault(sha256, set()).add(node_id)
-        return {sha256: frozenset(nodes) for sha256, nodes in found.items()}
+                targets.setdefault(sha256, set()).add(node_id)
+        return {sha256: frozenset(nodes) for sha256, nodes in targets.items()}
 
     def links(self, now_s: float) -> dict[Link, int]:
         """Return the remaining byte budget of each recently used (source, target) pair of nodes."""

@@ -166,14 +166,14 @@ class CheckpointSweeper:
     async def _states_of(self, key: str) -> Mapping[str, Any] | None:
         """The dataset's ``token``, and the ``files`` in use. None if there is no such dataset."""
         try:
-            found: Mapping[str, Any] = await self._cluster.get(
+            states: Mapping[str, Any] = await self._cluster.get(
                 f"/datasets/{key}/states", params={"consistency": "stale"}
             )
         except ApiError as error:
             if error.status != 404:
                 raise
             return None
-        return found
+        return states
 
     def _list(self) -> dict[str, Origin]:
         self._files.store.sweep(wall_s())

@@ -116,18 +116,18 @@ def divergences(points: Sequence[Mapping[str, Any]]) -> dict[str, Divergence]:
 
     ``at`` is that point's value of the field ``x``. If ``x`` is None, it is the point's number in the metric, from 1.
     """
-    found: dict[str, Divergence] = {}
+    diverged: dict[str, Divergence] = {}
     counts = Counter[str]()
     for point in points:
         for name, value in flat(point).items():
             if type(value) in (int, float):
                 counts[name] += 1
-                found.pop(name, None)
+                diverged.pop(name, None)
             elif value in NOT_FINITE:
                 counts[name] += 1
                 x = x_field(point)
-                found.setdefault(name, {"value": value, "x": x, "at": counts[name] if x is None else point[x]})
-    return found
+                diverged.setdefault(name, {"value": value, "x": x, "at": counts[name] if x is None else point[x]})
+    return diverged
 
 
 def only(points: Sequence[Mapping[str, Any]], name: str) -> list[Json]:

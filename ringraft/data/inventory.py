@@ -99,25 +99,25 @@ def changes(present: Mapping[str, Folder], announced: Mapping[str, Folder], hidd
 
     A directory that the leader knows in full is the same object in both mappings, and costs one comparison.
     """
-    found = Changes()
+    delta = Changes()
     for name, now in present.items():
-        if (known := announced.get(name, {})) is now:
+        if (before := announced.get(name, {})) is now:
             continue
-        new = [sha256 for sha256, packed in now.items() if _is_news(packed, known.get(sha256))]
-        shown, gone = [one for one in new if one in known or one not in hidden], list(known.keys() - now.keys())
-        some, some_gone = shown[: limit - len(found.new)], gone[: limit - len(found.gone)]
-        found.new |= {sha256: FileInfo.unpacked(now[sha256]) for sha256 in some}
-        found.gone += some_gone
+        new = [sha256 for sha256, packed in now.items() if _is_news(packed, before.get(sha256))]
+        shown, gone = [one for one in new if one in before or one not in hidden], list(before.keys() - now.keys())
+        some, some_gone = shown[: limit - len(delta.new)], gone[: limit - len(delta.gone)]
+        delta.new |= {sha256: FileInfo.unpacked(now[sha256]) for sha256 in some}
+        delta.gone += some_gone
         if len(some) == len(new) and len(some_gone) == len(gone):
-            found.announced[name] = now
+            delta.announced[name] = now
             continue
-        found.announced[name] = following = {**known, **{sha256: now[sha256] for sha256 in some}}
+        delta.announced[name] = following = {**before, **{sha256: now[sha256] for sha256 in some}}
         for sha256 in some_gone:
             del following[sha256]
         if len(some) < len(shown) or len(some_gone) < len(gone):
-            found.is_all = False
+            delta.is_all = False
             break
-    return found
+    return delta
 
 
 def _is_news(packed: int, announced: int | None) -> bool:

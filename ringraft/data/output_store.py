@@ -349,7 +349,7 @@ class OutputStore:
                 counts[series] += count
                 sizes[series] += int(size)
         share = CURVE_BYTES_MAX // max(1, len(counts))
-        found, peaks = [], self._curve_peaks(streams)
+        curves, peaks = [], self._curve_peaks(streams)
         for stream, summary in zip(streams, summaries, strict=True):
             query = (
                 "SELECT number, series, place, text FROM points WHERE stream = ? AND series = ?"
@@ -360,8 +360,8 @@ class OutputStore:
                 factor = 1 + max(counts[series] // CURVE_POINTS_MAX, sizes[series] // share)
                 stride = factor * (stream.strides[series] if series < len(stream.strides) else 1)
                 points += [Point(*row) for row in self._select(query, stream.id, series, stride, last, word)]
-            found.append(sorted(points))
-        return found
+            curves.append(sorted(points))
+        return curves
 
 
 def _is_among(numbers: Iterable[int]) -> str:

@@ -283,14 +283,14 @@ class _Placer:
         sources = [name for name in file.holders if name in self._room]
         sources = [name for name in sources if name in self.voters] or sources  # Workers pay for their bandwidth.
         while sources and self.lacks(holders):
-            found = None
+            route = None
             if len(holders & self.voters) < self._voter_copies:
-                found = self._place(file, holders, sources, self.voters)
-            if found is None and len(holders & self._sites.keys()) < self._copies:
-                found = self._place(file, holders, sources, self._trusted)
-            if found is None:
+                route = self._place(file, holders, sources, self.voters)
+            if route is None and len(holders & self._sites.keys()) < self._copies:
+                route = self._place(file, holders, sources, self._trusted)
+            if route is None:
                 return
-            source, to = found
+            source, to = route
             self._room[to] -= file.size_bytes
             self._links[source, to] = self._left((source, to)) - file.size_bytes
             holders |= {to}

@@ -116,7 +116,7 @@ class Autoscaler(Duty):
         settings, now_s = self._settings, self._clock.monotonic_s()
         if self._acted_s is None:
             self._acted_s = now_s
-        found = survey(
+        demand = survey(
             Headroom(self._replica.scheduling_view()),
             self.runs,
             wait_s=settings.wait_s,
@@ -125,7 +125,7 @@ class Autoscaler(Duty):
             unwell=health_faults(self._members()),
         )
         # With many kinds of work and workers this takes up to a second, so it runs in a thread.
-        self.last = await asyncio.to_thread(wanted, found)
+        self.last = await asyncio.to_thread(wanted, demand)
         self._note_peaks(now_s)
         self._note_arrivals(now_s)
         if not settings.command:
@@ -172,7 +172,7 @@ class Autoscaler(Duty):
             return False
         # Round robin, so that an unavailable GPU model does not block requests for the others.
         name = min(missing, key=lambda name: (self._asked_s.get(name, 0.0), -missing[name], name))
-        settings, one = self._settings, self.last[name]
+        settings, need = self._settings, self.last[name]
         requested = len(self._requested_s)
         count = min(missing[name], settings.step_max, settings.workers_max - len(self._workers()) - requested)
         was_full, self._is_full = self._is_full, count <= 0
@@ -180,12 +180,12 @@ class Autoscaler(Duty):
             log.log(
                 logging.DEBUG if was_full else logging.INFO,
                 "demand exceeds the maximum number of workers action=scale_full gpu=%s wanted=%d there=%d coming=%d"
-                " workers_max=%d", name, one.workers, one.there, requested, settings.workers_max,
+                " workers_max=%d", name, need.workers, need.there, requested, settings.workers_max,
             )  # fmt: skip
             return False
         log.info(
             "adding workers action=scale_add gpu=%s count=%d wanted=%d there=%d dry_run=%s",
-            name, count, one.workers, one.there, settings.dry_run,
+            name, count, need.workers, need.there, settings.dry_run,
         )  # fmt: skip
         # Record the request before its outcome is known, because a duplicate request costs money.
         self._acted_s = self._asked_s[name] = now_s
@@ -208,9 +208,9 @@ class Autoscaler(Duty):
         """Drain nodes that were not needed for ``idle_s``, starting with those that hold the fewest leases."""
         leases, settings = self._tables.indexes.leases, self._settings
         left = min(settings.step_max, sum(one.there for one in self.last.values()) - settings.workers_min)
-        for name, one in self.last.items():
+        for name, need in self.last.items():
             highest = self._peaks[name].highest(now_s, settings.idle_s)
-            spare = 0 if highest is None else min(left, one.there - highest)
+            spare = 0 if highest is None else min(left, need.there - highest)
             able = [
                 node for node in self._workers() if self._is_removable(node) and gpu_of(node.capabilities)[0] == name
             ]
@@ -220,7 +220,7 @@ class Autoscaler(Duty):
             for node in able[: max(0, spare)]:
                 log.info(
                     "draining a worker for removal action=scale_drain node=%s gpu=%s wanted=%d there=%d dry_run=%s",
-                    node.node_id, name, one.workers, one.there, settings.dry_run,
+                    node.node_id, name, need.workers, need.there, settings.dry_run,
                 )  # fmt: skip
                 left, self._acted_s = left - 1, now_s
                 await self._change(DrainNode(node.node_id, BY))

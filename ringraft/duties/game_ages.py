@@ -143,13 +143,13 @@ class GameAges:
         limit: int | None, kept: Sequence[int],
     ) -> Games:  # fmt: skip
         cutoff_ms = 0 if limit is None else _cutoff_ms(listed, volumes, digests, limit, kept) if limit else NEVER_MS
-        known = [one for one in volumes if one.sha256 in digests]
-        whole = [one for one in known if one.oldest_wall_ms >= cutoff_ms]
+        digested = [one for one in volumes if one.sha256 in digests]
+        whole = [one for one in digested if one.oldest_wall_ms >= cutoff_ms]
         if (names := frozenset(one.sha256 for one in whole)) != self._sealed[0]:
             self.clear()
             parts = (_read(digests[one.sha256])[:, KEY] for one in whole)
             self._sealed = names, _table(parts, sum(totals_of(one).files for one in whole))
-        others = [one for one in known if one.sha256 not in names]
+        others = [one for one in digested if one.sha256 not in names]
 
         def table(some: Sequence[VolumeRecord], is_within: bool) -> Sequence[int]:
             all_rows = (_read(digests[one.sha256]) if one else listed for one in (None, *some))
@@ -157,7 +157,7 @@ class GameAges:
             return _table(parts, len(listed) + sum(totals_of(one).files for one in some))
 
         partly = table([one for one in others if one.newest_wall_ms >= cutoff_ms], True)
-        return Games((partly, self._sealed[1]), table(others, False), cutoff_ms, len(known) == len(volumes))
+        return Games((partly, self._sealed[1]), table(others, False), cutoff_ms, len(digested) == len(volumes))
 
 
 def _cutoff_ms(

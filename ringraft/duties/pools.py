@@ -607,27 +607,27 @@ class Pools(Duty):
 
     def notes(self, record: PoolRecord) -> dict[str, str]:
         """What the leader knows of the pool's machines beyond the log, by node id."""
-        term, found = self._term, dict[str, str]()
+        term, notes = self._term, dict[str, str]()
         if term is None or (site := term.sites.get(record.order.site)) is None:
-            return found
+            return notes
         for machine in machines_of(self._tables, record.name):
             name, entry = machine.node_id, site.listings[-1].entry_of(machine) if site.listings else None
             deletion = term.deletions.get(name)
             if site.poll.error is None and accounts.is_foreign(machine, site.listings):
-                found[name] = f"voter {self._node_id} does not reach the account that rented it"
+                notes[name] = f"voter {self._node_id} does not reach the account that rented it"
             elif machine.state == DELETING and (error := (deletion and deletion.error) or site.poll.error):
-                found[name] = self.text_of(error)
+                notes[name] = self.text_of(error)
             elif entry is None:
                 missing = (
                     "it is not in the provider's list" if machine.is_listed else "the provider has not listed it yet"
                 )
-                found[name] = term.unknown.get(name, missing if site.listings else "")
+                notes[name] = term.unknown.get(name, missing if site.listings else "")
             else:
                 note = term.lacking.get(name, ("", 0))[0] or term.unwell.get(name, ("", 0))[0] or entry.detail
                 if not note and (renewal := term.renewals.get(name)) is not None and renewal.error is not None:
                     note = f"its stop time cannot be set {self.text_of(renewal.error)}"
-                found[name] = "" if note in machine.why else note
-        return found
+                notes[name] = "" if note in machine.why else note
+        return notes
 
     def booted(self, record: PoolRecord) -> set[str]:
         """The pool's machines that the provider lists as running, by node id."""
@@ -639,13 +639,13 @@ class Pools(Duty):
 
     def problems(self) -> list[PoolProblem]:
         """The problems of all pools. Only the leader knows those of providers."""
-        found = list(status.conditions(self._tables, self._clock.wall_ms()))
+        problems = list(status.conditions(self._tables, self._clock.wall_ms()))
         if (term := self._term) is not None:
             for name, record in sorted(self._tables.pools.items()):
                 if name in term.pools and record.order.site in term.sites:
-                    found += self._provider_problems(term, record)
-                    found += self._stop_time_problems(term, record)
-        return found
+                    problems += self._provider_problems(term, record)
+                    problems += self._stop_time_problems(term, record)
+        return problems
 
     def problems_and_waits(self) -> Iterator[PoolProblem]:
         """The problems, and what each pool waits for until that has lasted long enough to be one."""

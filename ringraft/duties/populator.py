@@ -88,7 +88,7 @@ class Populator(Duty):
 
     async def _rated(self, configs: Sequence[str]) -> dict[str, Rated]:
         """Return the ratings of each variant that can be read now."""
-        found: dict[str, Rated] = {}
+        rated: dict[str, Rated] = {}
         for config in configs:
             try:
                 ratings = await self._results.leaderboard(config)
@@ -97,10 +97,10 @@ class Populator(Duty):
                     ratings = [rating for rating in ratings if model_of(rating.model)[0] not in hidden]
                 rejected = never_promoted(self._tables, config)
                 ratings = [rating for rating in ratings if model_of(rating.model)[0] not in rejected]
-                found[config] = ratings, await self._results.first_seen(config)
+                rated[config] = ratings, await self._results.first_seen(config)
             except (ArchiveBusy, sqlite3.Error) as fault:
                 log.info("Elo ratings cannot be read now action=populator_waits config=%s fault=%s", config, fault)
-        return found
+        return rated
 
     async def _weigh(
         self, tables: Tables, configs: Sequence[str], ratings: Mapping[str, Rated], has_campaigns: bool
@@ -118,7 +118,7 @@ class Populator(Duty):
         known = tables.configs.get(config)
         newest_ms = None if known is None else known.games_wall_ms
         age_s = None if newest_ms is None else (self._clock.wall_ms() - newest_ms) / 1000
-        found = factors.points(
+        points = factors.points(
             {
                 "curriculum": CURRICULUM_DEFAULT if place is None else place.weight / 1000,
                 "velocity": factors.velocity(None if rated is None else elo_a_day(*rated, self._clock.wall_ms())),
@@ -126,7 +126,7 @@ class Populator(Duty):
                 "gpu": gpu_share(tables, config),
             }
         )
-        return config, factors.weight(found), found
+        return config, factors.weight(points), points
 
     def _mix(self, tables: Tables, configs: Factors) -> dict[str, int]:
         settings, weights = self._settings, {config: weight for config, weight, _ in configs}
@@ -157,14 +157,14 @@ class Populator(Duty):
         """Describe why the campaign should end (SPRT decided, or target Elo reached); empty if it should not."""
         order, tally = record.order, tables.tallies[record.campaign_id.lower()]
         if (test := sprt_of(order)) is not None:
-            found = counted_games(tables, tally)
-            games, decision = found.tally, test.decide(found.tally)
-            is_in_doubt = found.may_repeat or (found.is_disputed and games.games < DISPUTED_GAMES_MAX)
+            checked = counted_games(tables, tally)
+            games, decision = checked.tally, test.decide(checked.tally)
+            is_in_doubt = checked.may_repeat or (checked.is_disputed and games.games < DISPUTED_GAMES_MAX)
             if decision is not Decision.UNDECIDED and not is_in_doubt:
                 why = f"its test is decided: {decision.value}, +{games.wins} ={games.draws} -{games.losses}"
-                return why if (doubt := warning([found])) is None else f"{why}; {doubt}"
+                return why if (doubt := warning([checked])) is None else f"{why}; {doubt}"
             if games.is_exhausted:
-                cause = warning([found]) if found.repeats else repeats.warning(games.games, games.distinct)
+                cause = warning([checked]) if checked.repeats else repeats.warning(games.games, games.distinct)
                 return f"its test is undecided; {cause}"
         if order.target_elo is not None and rated is not None:
             best = max((one.elo for one in only_models(rated[0]) if one.is_confirmed), default=None)
@@ -175,15 +175,15 @@ class Populator(Duty):
 
 def differs(tables: Tables, types: tuple[tuple[str, int], ...], configs: Factors) -> bool:
     """Return True if a scheduling weight changed, or one of its factors moved by more than ``POINTS_NOISE``."""
-    known = {key: record for key, record in tables.factors.items() if key[0] != "curriculum"}
+    stored = {key: record for key, record in tables.factors.items() if key[0] != "curriculum"}
     wanted: dict[tuple[str, str], tuple[int, Points]] = {("type", name): (weight, ()) for name, weight in types}
     wanted |= {("config", name): (weight, points) for name, weight, points in configs}
-    if known.keys() != wanted.keys():
+    if stored.keys() != wanted.keys():
         return True
     for key, (weight, points) in wanted.items():
-        before = dict(known[key].points)
+        before = dict(stored[key].points)
         moved = max((abs(count - before.get(name, 0)) for name, count in points), default=0)
-        if known[key].weight != weight or moved > POINTS_NOISE:
+        if stored[key].weight != weight or moved > POINTS_NOISE:
             return True
     return False
 

@@ -57,15 +57,17 @@ class Scheduler(Duty):
     async def _move_back(self, now_ms: int) -> bool:
         """Correct the due times that a clock which was ahead has set. Returns whether none is left."""
         is_done = True
-        for one in list(self._tables.schedules.values()):
-            if one.due_wall_ms is None or one.due_wall_ms <= now_ms + SKEW_MS:
+        for schedule in list(self._tables.schedules.values()):
+            if schedule.due_wall_ms is None or schedule.due_wall_ms <= now_ms + SKEW_MS:
                 continue
             await asyncio.sleep(0)
             with contextlib.suppress(InvalidSchedule):
-                latest_ms, next_ms = next_after(one.order, now_ms + SKEW_MS), next_after(one.order, now_ms)
-                if latest_ms is not None and next_ms is not None and latest_ms < one.due_wall_ms:
-                    log.warning("a schedule waited for a wrong time action=schedule_moved schedule=%s", one.schedule_id)
-                    op = MoveSchedule(one.schedule_id, one.born, one.due_wall_ms, next_ms)
+                latest_ms, next_ms = next_after(schedule.order, now_ms + SKEW_MS), next_after(schedule.order, now_ms)
+                if latest_ms is not None and next_ms is not None and latest_ms < schedule.due_wall_ms:
+                    log.warning(
+                        "a schedule waited for a wrong time action=schedule_moved schedule=%s", schedule.schedule_id
+                    )
+                    op = MoveSchedule(schedule.schedule_id, schedule.born, schedule.due_wall_ms, next_ms)
                     is_done &= await self._try(op) is not None
         return is_done
 

@@ -204,16 +204,16 @@ class StoreUpkeep(Duty):
         every_s, folder = self._settings.backup.every_s, self._store.folder
         if not every_s:
             return math.inf
-        found = [one for one in await backups.backups_in(self._bucket, folder) if one.size_bytes]
+        stored = [one for one in await backups.backups_in(self._bucket, folder) if one.size_bytes]
         now_s = self._clock.wall_ms() / 1000
-        if found and 0 <= now_s - found[-1].made_wall_s < every_s:
-            self._show(found[-1])
-            return found[-1].made_wall_s + every_s - now_s
+        if stored and 0 <= now_s - stored[-1].made_wall_s < every_s:
+            self._show(stored[-1])
+            return stored[-1].made_wall_s + every_s - now_s
         await self._owner.renew()
         # The names must sort in order, also after a leader whose clock was ahead.
-        backup = backups.new_backup(folder, max(now_s, found[-1].made_wall_s + 0.001 if found else 0.0))
+        backup = backups.new_backup(folder, max(now_s, stored[-1].made_wall_s + 0.001 if stored else 0.0))
         # The oldest backup lends no parts, because a leader that follows this one deletes it next.
-        await self._parts.begin(folder, found[-max(1, self._settings.backup.keep - 1) :])
+        await self._parts.begin(folder, stored[-max(1, self._settings.backup.keep - 1) :])
         await self._write(backup)
         self._show(backup)
         log.info("wrote a backup to the object store action=store_backup key=%s", backup.key)
@@ -257,14 +257,14 @@ class StoreUpkeep(Duty):
 
     async def _prune(self, folder: str, newest: Backup) -> None:
         """Delete a folder's oldest backups and unfinished ones. An adopted folder's count as older than all others."""
-        found = await backups.backups_in(self._bucket, folder)
-        own = found if folder == newest.folder else await backups.backups_in(self._bucket, newest.folder)
-        kept = [one for one in (*(() if found is own else found), *own) if one.size_bytes][
+        stored = await backups.backups_in(self._bucket, folder)
+        own = stored if folder == newest.folder else await backups.backups_in(self._bucket, newest.folder)
+        kept = [one for one in (*(() if stored is own else stored), *own) if one.size_bytes][
             -self._settings.backup.keep :
         ]
-        old = [one for one in found if one not in kept and one.name < newest.name]
+        old = [one for one in stored if one not in kept and one.name < newest.name]
         await self._confirm_office()
-        whole = [one for one in found if one.size_bytes and one not in old]
+        whole = [one for one in stored if one.size_bytes and one not in old]
         await self._parts.delete(folder, old, whole, backups.new_backup(folder, newest.made_wall_s - ABANDONED_S))
 
     async def _own_folders(self) -> list[str]:

@@ -62,7 +62,7 @@ class Certificates:
         """Return True if a certificate is from ``authority``, has the right role and host, and will not expire soon."""
         try:
             pem = certificate.read_bytes()
-            found = describe(pem)[0]
+            details = describe(pem)[0]
         except FileNotFoundError:
             return False
         except ValueError as fault:
@@ -70,7 +70,7 @@ class Certificates:
         if not is_issued_by(pem, authority.encode()):
             return False
         role = "voter" if host.is_voter else "worker"
-        return found["role"] == role and host.entry.host in found["hosts"] and found["days_left"] > RENEW_DAYS
+        return details["role"] == role and host.entry.host in details["hosts"] and details["days_left"] > RENEW_DAYS
 
 
 def is_shared(ours: str, theirs: str) -> bool:

@@ -63,27 +63,27 @@ def _resolve(target: Mapping[str, Any], key_file: str | None, access: Access, sc
         "request_pty": False, "agent_forwarding": False, "x11_forwarding": False,
     }  # fmt: skip
     try:
-        found = _parse(arguments)
+        options = _parse(arguments)
     except (ValueError, OSError) as error:
         arguments["config"] = [_ask_openssh(arguments, scratch, access.connect_s, f"{CONFIG}: {error}")]
         try:
-            found = _parse(arguments)
+            options = _parse(arguments)
         except (ValueError, OSError) as again:
             raise HostFailed(Kind.SSH_CONFIG, f"{CONFIG} cannot be used: {again}; correct it") from None
-    named = [key_file] if key_file else found.config.get("IdentityFile") or []
+    named = [key_file] if key_file else options.config.get("IdentityFile") or []
     assert isinstance(named, list)
     readable, private, unused = _sort_keys(named)
     if named:
         # As in OpenSSH, a key file that cannot be used is skipped, and the agent is still asked.
         arguments["client_keys"] = private
-        arguments["agent_identities"] = readable if found.config.get("IdentitiesOnly") and readable else None
-    usual = (found.config.get("UserKnownHostsFile") or [KNOWN_HOSTS]) if is_jump else []
+        arguments["agent_identities"] = readable if options.config.get("IdentitiesOnly") and readable else None
+    usual = (options.config.get("UserKnownHostsFile") or [KNOWN_HOSTS]) if is_jump else []
     assert isinstance(usual, list)
     arguments["known_hosts"] = _read_known_hosts([access.known_hosts, *usual])
     # asyncssh would connect to the jump hosts itself, but it fails at the first key file that it cannot use.
-    hops = found.tunnel.split(",") if isinstance(found.tunnel, str) and not is_jump else []
+    hops = options.tunnel.split(",") if isinstance(options.tunnel, str) and not is_jump else []
     jumps = tuple(_resolve(_hop(hop), None, access, scratch, is_jump=True) for hop in hops)
-    return Login(arguments, found.host, found.port, tuple(unused), jumps)
+    return Login(arguments, options.host, options.port, tuple(unused), jumps)
 
 
 def _hop(text: str) -> dict[str, Any]:
@@ -101,7 +101,7 @@ def _hop(text: str) -> dict[str, Any]:
 
 def _read_known_hosts(paths: Iterable[str | Path]) -> asyncssh.SSHKnownHosts:
     """Load the known-hosts files that exist. As in OpenSSH, a malformed line is skipped. Raises HostFailed."""
-    known = asyncssh.SSHKnownHosts()
+    hosts = asyncssh.SSHKnownHosts()
     for path in paths:
         try:
             text = Path(path).expanduser().read_text("utf-8-sig", "replace")
@@ -111,8 +111,8 @@ def _read_known_hosts(paths: Iterable[str | Path]) -> asyncssh.SSHKnownHosts:
             raise HostFailed(Kind.HOST_KEY, f"{path} cannot be read: {error.strerror}") from None
         for line in text.splitlines():
             with contextlib.suppress(ValueError):
-                known.load(line)
-    return known
+                hosts.load(line)
+    return hosts
 
 
 def _parse(arguments: Mapping[str, Any]) -> asyncssh.SSHClientConnectionOptions:

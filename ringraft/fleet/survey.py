@@ -152,16 +152,16 @@ async def unapplied_limits(pool: HostPool, cluster: Cluster) -> list[str]:
     commands = {"consensus.mode": "node mode {value}", "membership.mode": "api /admin/config {key}={value}"}
     keys = [key for key in cluster.settings if key in LIMIT_OF or key in commands]
     known = (await ask_any(pool, cluster.voters, "/admin/config") or {}).get("settings", {}) if keys else {}
-    found = []
+    warnings = []
     for key in keys:
         value, row = cluster.setting(cluster.voters[0], key), known.get(key, {})
         if value is not None and row.get("origin") == "log" and row["value"] != value:
             command = commands.get(key, "config set {key}={value}").format(key=key, value=value)
-            found.append(
+            warnings.append(
                 f"{key} is {value} in the host list, but {row['value']} in the cluster, and no restart changes that; "
                 f"correct the host list, or run: ringraft {command}"
             )
-    return found
+    return warnings
 
 
 async def statuses(pool: HostPool, hosts: Sequence[Host], *, is_nested: bool = False) -> dict[str, ClusterStatus]:
@@ -208,14 +208,14 @@ async def _reachable_probes(pool: HostPool, hosts: Sequence[Host]) -> list[Facts
 
 async def joined_workers(pool: HostPool, voters: Sequence[Host]) -> set[str]:
     """Return the node ids of the workers that a join token has enrolled, a pool's machines among them."""
-    found: set[str] = set()
+    joined: set[str] = set()
     query = ""
     while page := await ask_any(pool, voters, f"/admin/tokens?limit={TOKENS_PAGE}{query}"):
-        found |= {row["node_id"] for row in page["items"] if row["role"] == "worker" and row["by"].startswith("join:")}
+        joined |= {row["node_id"] for row in page["items"] if row["role"] == "worker" and row["by"].startswith("join:")}
         if page["next_cursor"] is None:
             break
         query = f"&cursor={page['next_cursor']}"
-    return found
+    return joined
 
 
 def differences(
@@ -225,7 +225,7 @@ def differences(
 
     The workers in ``joined`` need no entry in the list.
     """
-    found: list[str] = []
+    wrong: list[str] = []
     listed = {host.name for host in hosts}
     voters = {host.name for host in hosts if host.is_voter}
     leaders = {status["leader_id"] for status in reported.values() if status.get("leader_id")}
@@ -233,29 +233,29 @@ def differences(
     # A node that has not learnt the founding id shows only the first part of a cluster's id.
     clusters -= {name.rpartition("-")[0] for name in clusters}
     if not leaders:
-        found.append("there is no leader" if reported else "no node answers")
+        wrong.append("there is no leader" if reported else "no node answers")
     if len(leaders) > 1:
-        found.append(f"nodes report different leaders: {', '.join(sorted(leaders))}")
+        wrong.append(f"nodes report different leaders: {', '.join(sorted(leaders))}")
     if len(clusters) > 1:
-        found.append(f"nodes belong to different clusters: {', '.join(sorted(clusters))}")
+        wrong.append(f"nodes belong to different clusters: {', '.join(sorted(clusters))}")
     # Prefer the leader's answer, since a follower may be behind.
     sources = [status for status in reported.values() if status.get("is_leader")] or reported.values()
     voting = {row["node_id"] for status in sources for row in status.get("voters", ())}
     if voting:
-        found += [f"{name} is a voter in the host list, but not in the cluster" for name in sorted(voters - voting)]
-        found += [
+        wrong += [f"{name} is a voter in the host list, but not in the cluster" for name in sorted(voters - voting)]
+        wrong += [
             f"{name} is a voter in the cluster, but not in the host list; "
             f"if it is gone for good, run: ringraft node members remove {name}"
             for name in sorted(voting - voters)
         ]
-    known = {
+    members = {
         name
         for status in reported.values()
         for name, peer in status.get("peers", {}).items()
         if peer["state"] == "alive"
     }
-    unlisted = known.difference(listed, voting, joined)
-    found += [f"{name} is in the cluster, but not in the host list" for name in sorted(unlisted)]
-    silent = listed - known - set(reported)
-    found += [f"{name} is in the host list, but sends the cluster no heartbeats" for name in sorted(silent) if reported]
-    return found
+    unlisted = members.difference(listed, voting, joined)
+    wrong += [f"{name} is in the cluster, but not in the host list" for name in sorted(unlisted)]
+    silent = listed - members - set(reported)
+    wrong += [f"{name} is in the host list, but sends the cluster no heartbeats" for name in sorted(silent) if reported]
+    return wrong

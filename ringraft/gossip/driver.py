@@ -208,17 +208,17 @@ class Gossiper:
 
     def figures(self) -> dict[str, float]:
         """Return the counters since this node started, and the age of the oldest entry in seconds."""
-        found = self._core.figures
+        counts = self._core.figures
         return {
-            "messages_sent": found.sent,
-            "messages_received": found.received,
+            "messages_sent": counts.sent,
+            "messages_received": counts.received,
             "messages_failed": self._failed,
             "bytes_sent": self._bytes_sent,
             "bytes_received": self._bytes_received,
-            "learned": found.learned,
-            "repairs": found.repairs,
-            "refused": found.refused,
-            "disputed": found.disputed,
+            "learned": counts.learned,
+            "repairs": counts.repairs,
+            "refused": counts.refused,
+            "disputed": counts.disputed,
             "circuits_opened": self._book.opened,
             "staleness_s": round(self._core.staleness_s(self._clock.monotonic_s()), 3),
         }

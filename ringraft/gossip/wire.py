@@ -166,18 +166,18 @@ class Message:
 
     def fields(self) -> dict[str, Any]:
         """Return the JSON object, without empty fields."""
-        found: dict[str, Any] = {"cluster_id": self.cluster_id, "sender": self.sender, "incarnation": self.incarnation}
+        fields: dict[str, Any] = {"cluster_id": self.cluster_id, "sender": self.sender, "incarnation": self.incarnation}
         if self.summary is not None:
-            found["summary"] = self.summary
+            fields["summary"] = self.summary
         if self.versions or self.complete:
-            found["versions"] = {node_id: list(version) for node_id, version in self.versions.items()}
+            fields["versions"] = {node_id: list(version) for node_id, version in self.versions.items()}
         if self.complete:
-            found["complete"] = True
+            fields["complete"] = True
         if self.want:
-            found["want"] = list(self.want)
+            fields["want"] = list(self.want)
         if self.entries:
-            found["entries"] = [entry.fields() for entry in self.entries]
-        return found
+            fields["entries"] = [entry.fields() for entry in self.entries]
+        return fields
 
 
 def dump(message: Message) -> bytes:

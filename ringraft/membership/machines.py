@@ -64,13 +64,13 @@ def machines(members: Iterable[Member], leases: Mapping[str, Sized]) -> list[Mac
     Nodes that share a host report the same GPUs. Each GPU is listed once, under a running worker if there is one,
     and preferably one with a price.
     """
-    found = [
+    rows = [
         Machine(one, figure(one.resources.get("cost_per_hour")), len(leases.get(one.node_id.lower(), ())))
         for one in members
     ]
-    found.sort(key=lambda machine: (*_rank(machine), machine.member.node_id))
+    rows.sort(key=lambda machine: (*_rank(machine), machine.member.node_id))
     by_uuid: dict[str, GpuUse] = {}
-    for machine in sorted(found, key=lambda machine: (*_rank(machine), not machine.cost_per_hour)):
+    for machine in sorted(rows, key=lambda machine: (*_rank(machine), not machine.cost_per_hour)):
         for index, reported in enumerate(machine.member.gpus):
             fields = reported if isinstance(reported, Mapping) else {"name": reported}
             gpu, uuid = _gpu(index, fields), fields.get("uuid")
@@ -79,7 +79,7 @@ def machines(members: Iterable[Member], leases: Mapping[str, Sized]) -> list[Mac
                 machine.gpus.append(gpu)
             elif machine.is_up:
                 first.work_ids += gpu.work_ids
-    return found
+    return rows
 
 
 def _rank(machine: Machine) -> tuple[bool, bool]:

@@ -89,20 +89,20 @@ class Sightings:
         """Record SWIM's status of a node. Return True if anything changed."""
         if report.node_id == self._own_id:
             return False
-        known = self._by_id.get(report.node_id)
-        if known is None or report.incarnation > known.report.incarnation:
-            if known is None and len(self._by_id) >= MEMBERS_MAX:
+        last = self._by_id.get(report.node_id)
+        if last is None or report.incarnation > last.report.incarnation:
+            if last is None and len(self._by_id) >= MEMBERS_MAX:
                 return False
             self._by_id[report.node_id] = Sighting(report, state, now_s, now_s)
             return True
-        if report.incarnation < known.report.incarnation or report.data_id != known.report.data_id:
+        if report.incarnation < last.report.incarnation or report.data_id != last.report.data_id:
             return False
-        if state is known.state:
-            self._by_id[report.node_id] = replace(known, report=report)
-            return report != known.report
+        if state is last.state:
+            self._by_id[report.node_id] = replace(last, report=report)
+            return report != last.report
         # When a suspect node dies, keep the time at which the suspicion began.
-        begins = state is MemberState.SUSPECT or known.state is not MemberState.SUSPECT
-        self._by_id[report.node_id] = Sighting(report, state, now_s, now_s if begins else known.suspected_s)
+        begins = state is MemberState.SUSPECT or last.state is not MemberState.SUSPECT
+        self._by_id[report.node_id] = Sighting(report, state, now_s, now_s if begins else last.suspected_s)
         return True
 
     def sighting(self, node_id: str, incarnation: int) -> Sighting | None:

@@ -161,23 +161,23 @@ class MemberTable:
             return []
         if refusal := self.in_use(report, now_s):
             return refusal
-        known = self._records.get(report.node_id)
+        record = self._records.get(report.node_id)
         at_s = now_s - max(0.0, age_s)
-        if known is None:
+        if record is None:
             if len(self._records) >= MEMBERS_MAX:
                 return Refusal("members_full", 0)
             return self._install(report, at_s, None, now_s=now_s, relayed=relayed)
-        if report.data_id != known.report.data_id and report.incarnation <= known.report.incarnation:
-            if relayed and "voter" not in report.roles and at_s > known.at_s + known.timers.dead_s:
+        if report.data_id != record.report.data_id and report.incarnation <= record.report.incarnation:
+            if relayed and "voter" not in report.roles and at_s > record.at_s + record.timers.dead_s:
                 # Two workers with the same id registered at different voters. The other voter's worker is still
                 # running, so it replaces the silent one here.
-                return self._install(report, at_s, known, now_s=now_s, relayed=True)
-            return Refusal("stale_incarnation", known.report.incarnation)
-        if report.incarnation < known.report.incarnation:
-            return Refusal("stale_incarnation", known.report.incarnation)
-        if report.incarnation == known.report.incarnation and (at_s < known.at_s or known.report.left):
+                return self._install(report, at_s, record, now_s=now_s, relayed=True)
+            return Refusal("stale_incarnation", record.report.incarnation)
+        if report.incarnation < record.report.incarnation:
+            return Refusal("stale_incarnation", record.report.incarnation)
+        if report.incarnation == record.report.incarnation and (at_s < record.at_s or record.report.left):
             return []
-        return self._install(report, at_s, known, now_s=now_s, relayed=relayed)
+        return self._install(report, at_s, record, now_s=now_s, relayed=relayed)
 
     def note_contact(self, node_id: str, now_s: float) -> list[MemberChange]:
         """Let another request of a worker stand for a heartbeat that is overdue."""
@@ -197,16 +197,16 @@ class MemberTable:
         own = self._own
         if report.node_id.lower() == own.node_id.lower():
             return Refusal("node_id_in_use", own.incarnation, Holder(next(iter(own.addresses), ""), 0.0))
-        known = self._records.get(self._spellings.get(report.node_id.lower(), ""))
-        if known is None or known.report.left or known.report.data_id == report.data_id:
+        record = self._records.get(self._spellings.get(report.node_id.lower(), ""))
+        if record is None or record.report.left or record.report.data_id == report.data_id:
             return None
-        if "voter" in report.roles and report.incarnation > known.report.incarnation:
+        if "voter" in report.roles and report.incarnation > record.report.incarnation:
             return None
-        silent_s = max(0.0, now_s - known.at_s)
-        if silent_s >= known.timers.dead_s and self._status_of(known, now_s) is MemberState.DEAD:
+        silent_s = max(0.0, now_s - record.at_s)
+        if silent_s >= record.timers.dead_s and self._status_of(record, now_s) is MemberState.DEAD:
             return None
-        holder = Holder(next(iter(known.report.addresses), ""), silent_s)
-        return Refusal("node_id_in_use", known.report.incarnation, holder)
+        holder = Holder(next(iter(record.report.addresses), ""), silent_s)
+        return Refusal("node_id_in_use", record.report.incarnation, holder)
 
     def has_report(self, node_id: str) -> bool:
         """Return True if the table has a report of this node id."""
@@ -234,15 +234,15 @@ class MemberTable:
     def review(self, now_s: float) -> list[MemberChange]:
         """Return the status changes since the last call, and forget long-silent nodes."""
         changes = []
-        for node_id, known in list(self._records.items()):
-            state = self._status_of(known, now_s)
-            if state is known.state is MemberState.ALIVE:
+        for node_id, record in list(self._records.items()):
+            state = self._status_of(record, now_s)
+            if state is record.state is MemberState.ALIVE:
                 continue
-            if state is not known.state:
-                self._records[node_id] = replace(known, state=state)
-                changes.append(MemberChange(self._member(known, now_s), known.state))
+            if state is not record.state:
+                self._records[node_id] = replace(record, state=state)
+                changes.append(MemberChange(self._member(record, now_s), record.state))
             forgettable = state in (MemberState.DEAD, MemberState.LEFT) and node_id not in self._voters
-            if forgettable and now_s - known.at_s > FORGET_S:
+            if forgettable and now_s - record.at_s > FORGET_S:
                 del self._records[node_id]
                 self._news.pop(node_id, None)
                 self._reported_voters.pop(node_id, None)
@@ -294,12 +294,12 @@ class MemberTable:
         return fresh, self._news_count
 
     def _install(
-        self, report: Report, at_s: float, known: _Record | None, *, now_s: float, relayed: bool
+        self, report: Report, at_s: float, last: _Record | None, *, now_s: float, relayed: bool
     ) -> list[MemberChange]:
-        before = known.state if known else self._silent_voters.pop(report.node_id, None)
-        is_same = known is not None and report.incarnation == known.report.incarnation
-        before_s = known.direct_s if known and is_same else None
-        first_s = known.first_s if known and is_same else at_s
+        before = last.state if last else self._silent_voters.pop(report.node_id, None)
+        is_same = last is not None and report.incarnation == last.report.incarnation
+        before_s = last.direct_s if last and is_same else None
+        first_s = last.first_s if last and is_same else at_s
         timers = self._timers if "voter" in report.roles else self.worker_timers
         heard = _Record(report, at_s, MemberState.ALIVE, first_s, before_s if relayed else at_s, timers)
         state = self._status_of(heard, now_s)
@@ -315,9 +315,9 @@ class MemberTable:
                 self._records.pop(spelled, None)
                 self._news.pop(spelled, None)
             self._spellings[report.node_id.lower()] = report.node_id
-        unchanged = known is not None and is_same and state is before and _route(report) == _route(known.report)
+        unchanged = last is not None and is_same and state is before and _route(report) == _route(last.report)
         # A report that comes back from another voter looks newer by its time in transit.
-        is_echo = relayed and unchanged and known is not None and at_s < known.at_s + timers.heartbeat_s / 2
+        is_echo = relayed and unchanged and last is not None and at_s < last.at_s + timers.heartbeat_s / 2
         if not is_echo:
             self._news_count += 1
             self._news.pop(report.node_id, None)
@@ -327,15 +327,15 @@ class MemberTable:
         self.changes += 1
         return [MemberChange(self._member(heard, now_s), before)]
 
-    def _status_of(self, known: _Record, now_s: float) -> MemberState:
-        if known.report.left:
+    def _status_of(self, record: _Record, now_s: float) -> MemberState:
+        if record.report.left:
             return MemberState.LEFT
-        report = known.report
-        heartbeat_state = self._heartbeat_state(known, now_s)
+        report = record.report
+        heartbeat_state = self._heartbeat_state(record, now_s)
         if report.relay and not report.swim:
             return heartbeat_state  # A worker that has only a token cannot take part in SWIM.
         return self.detector.status_of(
-            HeartbeatHistory(report.node_id, report.incarnation, known.first_s, known.at_s, heartbeat_state), now_s
+            HeartbeatHistory(report.node_id, report.incarnation, record.first_s, record.at_s, heartbeat_state), now_s
         )
 
     def _heartbeat_state(self, known: _Record, now_s: float) -> MemberState:
@@ -350,15 +350,15 @@ class MemberTable:
         in_grace = now_s - self._started_s < self._timers.grace_s
         return MemberState.SUSPECT if in_grace else MemberState.DEAD
 
-    def _member(self, known: _Record, now_s: float) -> Member:
-        report = known.report
+    def _member(self, record: _Record, now_s: float) -> Member:
+        report = record.report
         return Member(
             node_id=report.node_id,
-            state=known.state if report is self._own else self._status_of(known, now_s),
+            state=record.state if report is self._own else self._status_of(record, now_s),
             incarnation=report.incarnation,
             addresses=report.addresses,
             roles=report.roles,
-            last_seen_s=max(0.0, now_s - known.at_s),
+            last_seen_s=max(0.0, now_s - record.at_s),
             resources=report.resources,
             gpus=report.gpus,
             version=report.version,

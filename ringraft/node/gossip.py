@@ -131,13 +131,13 @@ class PeersFile:
         try:
             if self._path.stat().st_size > PEERS_BYTES_MAX:
                 raise ValueError(f"the file has more than {PEERS_BYTES_MAX} bytes")
-            found = json.loads(self._path.read_bytes())
+            stored = json.loads(self._path.read_bytes())
             saved = {
                 str(node_id): {
                     "addresses": [address for address in peer["addresses"] if split_address(address)[1] != 0],
                     "votes": peer["votes"] is True,
                 }
-                for node_id, peer in found.items()
+                for node_id, peer in stored.items()
             }
         except FileNotFoundError:
             return {}

@@ -47,19 +47,19 @@ class MembershipModeSelector:
 
     async def follow_log(self, voter: Voter) -> None:
         """Apply each change of the membership mode in the Raft log, until cancelled."""
-        known = voter.membership_mode
-        first = known if known and known != self._current() else None
+        logged = voter.membership_mode
+        first = logged if logged and logged != self._current() else None
         while True:
-            known = first or await voter.membership_mode_changed(known)
+            logged = first or await voter.membership_mode_changed(logged)
             first = None
             if self._is_new:
                 # A new node replays past modes first, so catch up before comparing.
                 await voter.catch_up()
-                known = voter.membership_mode
-                await self.learn(known)
+                logged = voter.membership_mode
+                await self.learn(logged)
             else:
-                self._compare(known)
-                await self._follow(known)
+                self._compare(logged)
+                await self._follow(logged)
             self._is_new = False
 
     async def learn(self, mode: str) -> None:

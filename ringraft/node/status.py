@@ -145,10 +145,10 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     if node.detection.swim is not None:
         gauges["local_health_score"] = float(node.detection.swim.status()["counters"].get("local_health", 0))
     none = {state.value: 0 for state in MemberState}
-    known = node.network.membership.members()
-    members, workers = none | _members_by_state(known), none | _members_by_state(known, role="worker")
+    nodes = node.network.membership.members()
+    members, workers = none | _members_by_state(nodes), none | _members_by_state(nodes, role="worker")
     if node.voter is None:
-        return Snapshot(None, None, members, workers, gpus=_gpus(known), synced_bytes=synced, gauges=gauges)
+        return Snapshot(None, None, members, workers, gpus=_gpus(nodes), synced_bytes=synced, gauges=gauges)
     replica = node.voter.replica
     gauges["archive_backlog_items"] = float(len(node.voter.backlog))
     gauges["archive_used_bytes"] = float(node.voter.archive.used_bytes)
@@ -158,7 +158,7 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     gauges["waiting_requests"] = float(replica.waiting)
     gauges["raft_pending_commands"] = float(replica.pending)
     status, work = node.voter.consensus.status(), replica.machine.work_status()
-    waiting = pending_by_reason(replica.machine.tables, closed_workers(known))
+    waiting = pending_by_reason(replica.machine.tables, closed_workers(nodes))
     gauges["training_unpromoted_seconds"] = unpromoted_s(replica.machine.tables)
     out = {row["node_id"] for row in out_of_service(replica.machine.tables) if not row["is_on_trial"]}
     gauges["workers_out_of_service"] = float(len(out))
@@ -177,7 +177,7 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     wanted = {gpu: one.workers for gpu, one in node.voter.scaler.last.items()}
     problems = Counter((one.kind.value, one.severity.value) for one in node.problems.current())
     return Snapshot(
-        status, work, members, workers, replica.failures, _gpus(known), waiting, wanted, synced, gauges, problems
+        status, work, members, workers, replica.failures, _gpus(nodes), waiting, wanted, synced, gauges, problems
     )
 
 
@@ -186,7 +186,7 @@ def unpromoted_s(tables: Tables) -> float:
 
     It is measured from the variant's last promotion to the campaign's newest training.
     """
-    found = [0.0]
+    waits_s = [0.0]
     for name, campaign in tables.campaigns.items():
         order, newest_wall_ms = campaign.order, tables.tallies[name].newest_wall_ms
         if not order.is_training or campaign.state != ACTIVE or newest_wall_ms is None:
@@ -195,8 +195,8 @@ def unpromoted_s(tables: Tables) -> float:
         if unpacked(order.config).get("judge", {}) is not None:
             config = tables.configs.get(order.class_key)
             promoted_wall_ms = 0 if config is None else config.promoted_wall_ms or 0
-            found.append((newest_wall_ms - max(campaign.created_wall_ms, promoted_wall_ms)) / 1000)
-    return max(found)
+            waits_s.append((newest_wall_ms - max(campaign.created_wall_ms, promoted_wall_ms)) / 1000)
+    return max(waits_s)
 
 
 def _sizes(files: FileReplicator, tables: Tables) -> dict[str, float]:

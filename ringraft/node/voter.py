@@ -315,13 +315,13 @@ class Voter:
         self._voters_changed.set()
         self._membership.follow(self.addresses())
 
-    def _compare_with_configuration(self, known: set[str]) -> None:
+    def _compare_with_configuration(self, voters: set[str]) -> None:
         configured = set(self._initial_voters)
-        if configured and known != configured:
+        if configured and voters != configured:
             log.warning(
                 "the configured voters differ from those in the log; using the log's action=voters_differ "
                 "only_in_log=%s only_configured=%s",
-                ",".join(sorted(known - configured)) or "-", ",".join(sorted(configured - known)) or "-",
+                ",".join(sorted(voters - configured)) or "-", ",".join(sorted(configured - voters)) or "-",
             )  # fmt: skip
 
     async def open(self) -> None:

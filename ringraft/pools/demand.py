@@ -247,17 +247,17 @@ def gpu_classes(tables: Tables, rates: Mapping[str, float], unwell: Container[st
         name, vram_gb = gpu_of(node.capabilities)
         if name not in classes and len(classes) >= CLASSES_MAX:
             name = OTHER
-        one = classes.setdefault(name, GpuClass(vram_gb))
-        if len(one.offers) < OFFERS_MAX:
-            one.offers[node.work_types, node.capabilities] = None
+        gpu_class = classes.setdefault(name, GpuClass(vram_gb))
+        if len(gpu_class.offers) < OFFERS_MAX:
+            gpu_class.offers[node.work_types, node.capabilities] = None
         if not node.is_up or is_drained(tables, node_id) or node_id in unwell:
             continue
-        one.there += 1
+        gpu_class.there += 1
         if held := tables.indexes.leases.get(node_id):
-            one.busy += 1
+            gpu_class.busy += 1
             in_slots = [item for item in map(tables.items.__getitem__, held) if not item.has_exited]
-            one.leases += sum(_size(item.spec.new.requirements) for item in in_slots) or 1.0
-            one.pinned += not rates or any(not _is_rated(tables.items[work_id], rates) for work_id in held)
+            gpu_class.leases += sum(_size(item.spec.new.requirements) for item in in_slots) or 1.0
+            gpu_class.pinned += not rates or any(not _is_rated(tables.items[work_id], rates) for work_id in held)
     return classes
 
 

@@ -187,25 +187,25 @@ class _Round:
             self._closing = "the pool is being removed"
 
     def steps(self) -> list[Step]:
-        found: list[Step] = []
+        steps: list[Step] = []
         staying = []
         for machine in machines_of(self._tables, self._record.name):
             entry = self._seen.listings[-1].entry_of(machine) if self._seen.listings else None
-            found += self._notes(machine, entry)
+            steps += self._notes(machine, entry)
             if self._record.hold == MOVED and machine.state != DELETING:
                 # It may be the original's. Its end is only noted, and is no failure.
                 is_gone = self._is_absent(machine, 0)
-                found += [MoveMachine(machine.node_id, DELETING, "the provider has ended it")] if is_gone else []
+                steps += [MoveMachine(machine.node_id, DELETING, "the provider has ended it")] if is_gone else []
                 continue
             step = self._next(machine, entry)
             if machine.state == DELETING or (step is not None and step.state == DELETING):
                 why = machine.why or (step.why if step else "")
-                found += explain_loss(self._tables, machine.node_id, entry or self._end_of(machine), why)
-            found += self._releases(machine) if step is None else [step]
+                steps += explain_loss(self._tables, machine.node_id, entry or self._end_of(machine), why)
+            steps += self._releases(machine) if step is None else [step]
             if machine.state not in LEAVING and (step is None or step.state not in LEAVING):
                 staying.append(machine)
-        found += self._surplus(staying)
-        return found or self._replacement()
+        steps += self._surplus(staying)
+        return steps or self._replacement()
 
     def _end_of(self, machine: MachineRecord) -> Machine | None:
         return next(filter(None, (listing.end_of(machine) for listing in self._seen.listings)), None)

@@ -152,16 +152,16 @@ def survey(
     wall_ms: int,
 ) -> list[Waiting]:
     """``campaigns`` has the counts of ``campaign_shapes``, each with the time since which the leader has seen it."""
-    tables, found = headroom.tables, dict(campaigns)
+    tables, backlog = headroom.tables, dict(campaigns)
     for shape, count, since_ms in islice(ready_shapes(headroom), SHAPES_MAX):
-        more, other_ms = found.get(shape, (0, since_ms))
-        found[shape] = count + more, min(since_ms, other_ms)
+        more, other_ms = backlog.get(shape, (0, since_ms))
+        backlog[shape] = count + more, min(since_ms, other_ms)
     for spec in (tables.items[name].spec for name in sorted(activity.gangs) if name in tables.items):
         if spec.shape.work_type not in tables.paused and not is_quarantined(tables, spec.shape):
-            found.setdefault(spec.shape, (spec.shape.gang_size, spec.created_wall_ms))
-    shapes = [shape for shape in found if state_holder(tables, shape) is None and is_allowed(tables, shape)]
+            backlog.setdefault(spec.shape, (spec.shape.gang_size, spec.created_wall_ms))
+    shapes = [shape for shape in backlog if state_holder(tables, shape) is None and is_allowed(tables, shape)]
     if len(shapes) > KINDS_MAX:
-        shapes = nsmallest(KINDS_MAX, shapes, key=lambda one: (tables.satisfiable.get(one) is None, found[one][1]))
+        shapes = nsmallest(KINDS_MAX, shapes, key=lambda one: (tables.satisfiable.get(one) is None, backlog[one][1]))
     workers = [
         node
         for name, node in tables.nodes.items()
@@ -169,8 +169,8 @@ def survey(
     ]
     running, longest_s = _in_slots(tables)
     waiting = []
-    for shape in sorted(shapes, key=lambda one: found[one][1]):
-        (count, since_ms), kind = found[shape], shape.type_and_variant
+    for shape in sorted(shapes, key=lambda one: backlog[one][1]):
+        (count, since_ms), kind = backlog[shape], shape.type_and_variant
         busy, free = _able(headroom, shape, workers, activity, since_ms, wall_ms)
         # An item that has run for some time is expected to run as long again.
         run_s = max(runs.measured_s(kind) or 0.0, 2 * longest_s.get(kind, 0.0))

@@ -39,19 +39,19 @@ def _shared(training: Training) -> Problem | None:
 
 def _mixed(training: Training) -> Problem | None:
     tables, key = training.tables, training.key
-    found = generations.ancestry_of(tables, key).mixing
-    if found is None or tables.wall_ms - found.wall_ms >= MIXING_SHOWN_MS:
+    mixing = generations.ancestry_of(tables, key).mixing
+    if mixing is None or tables.wall_ms - mixing.wall_ms >= MIXING_SHOWN_MS:
         return None
-    earlier = [one for one in generations.kept(tables, key) if one <= found.after]
+    earlier = [one for one in generations.kept(tables, key) if one <= mixing.after]
     if earlier:
         fix = f"unless you wanted that: ringraft model rollback {key}@{earlier[-1]}"
     else:
         fix = f"no earlier state is kept, so import one if you have it; see ringraft model list {key}"
-    if found.trainer:
-        cause = f"{found.work_id} changed the trainer's state of {found.trainer} after generation {found.after}"
-        return training.problem(Kind.LINEAGE_MIXED, WARNING, "has a mixed lineage", cause, fix, found.wall_ms)
-    cause = f"{found.work_id} found no trainer's state after generation {found.after}"
-    return training.problem(Kind.LINEAGE_RESTARTED, WARNING, "started from nothing", cause, fix, found.wall_ms)
+    if mixing.trainer:
+        cause = f"{mixing.work_id} changed the trainer's state of {mixing.trainer} after generation {mixing.after}"
+        return training.problem(Kind.LINEAGE_MIXED, WARNING, "has a mixed lineage", cause, fix, mixing.wall_ms)
+    cause = f"{mixing.work_id} found no trainer's state after generation {mixing.after}"
+    return training.problem(Kind.LINEAGE_RESTARTED, WARNING, "started from nothing", cause, fix, mixing.wall_ms)
 
 
 def _abandoned_best(training: Training) -> Problem | None:

@@ -107,21 +107,21 @@ class ProblemList:
             self._reused_until_s = ended_s + min(REUSE_FACTOR * (ended_s - started_s), REUSE_MAX_S)
         return self._last if subject is None else [one for one in self._last if one.subject == subject]
 
-    def _listed(self, found: list[Problem]) -> list[Problem]:
+    def _listed(self, problems: list[Problem]) -> list[Problem]:
         for answer, recheck in zip(self._polled, self._rechecks, strict=True):
-            found += recheck(self._tables(), answer) if answer else ()
+            problems += recheck(self._tables(), answer) if answer else ()
         before, logged, now_ms = self._first_seen_ms, self._tables().problem_starts, self._clock.wall_ms()
         if self._unconfirmed is None:
             self._unconfirmed, self._led_since_ms = set(logged), now_ms
         self._first_seen_ms, listed = {}, []
-        for one in sorted(found, key=lambda one: RANKS[one.severity]):
-            key = _key_of(one)
+        for problem in sorted(problems, key=lambda one: RANKS[one.severity]):
+            key = _key_of(problem)
             start_ms = logged[key].wall_ms if key in self._unconfirmed and key in logged else before.get(key, now_ms)
             self._first_seen_ms[key] = start_ms
-            since_ms = start_ms if one.since_wall_ms is None else one.since_wall_ms
-            cause = shortened(spell_out_counts(one.cause), CAUSE_CHARS_MAX)
-            quote = shortened_error(one.quote, CAUSE_CHARS_MAX)
-            listed.append(replace(one, cause=cause, quote=quote, since_wall_ms=since_ms))
+            since_ms = start_ms if problem.since_wall_ms is None else problem.since_wall_ms
+            cause = shortened(spell_out_counts(problem.cause), CAUSE_CHARS_MAX)
+            quote = shortened_error(problem.quote, CAUSE_CHARS_MAX)
+            listed.append(replace(problem, cause=cause, quote=quote, since_wall_ms=since_ms))
         self._unconfirmed -= self._first_seen_ms.keys()
         if now_ms - self._led_since_ms >= SEES_ALL_MS:
             self._unconfirmed.clear()
@@ -141,7 +141,7 @@ class ProblemList:
     def _read(self, name: str) -> list[Problem]:
         """A source that raises becomes a problem, and hides no other."""
         try:
-            found = list(self._sources[name](self._tables()))
+            problems = list(self._sources[name](self._tables()))
         except Exception as fault:
             if name not in self._failing:
                 log.exception("a check for problems failed action=check_failed check=%s", name)
@@ -149,7 +149,7 @@ class ProblemList:
             cause = f"the leader's check of {name} fails: {fault!r}"
             return [Problem(Kind.CHECK_FAILED, name, WARNING, cause, "report it with ringraft debug bundle", "cluster")]
         self._failing.discard(name)
-        return found
+        return problems
 
 
 def _key_of(problem: Problem) -> str:

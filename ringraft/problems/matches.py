@@ -116,14 +116,14 @@ def is_held_back_by_draws(total: Tally, test: MinScore) -> bool:
 
 async def of_results(tables: Tables, verdicts: VerdictCache, results: Results) -> list[Problem]:
     """The problems that only the archive shows. Raises ArchiveBusy, TimeoutError."""
-    found = list(void_workers(tables, await results.void_by_worker(None)))
-    found += _repeated_matches(tables, await results.repeated_matches())
+    problems = list(void_workers(tables, await results.void_by_worker(None)))
+    problems += _repeated_matches(tables, await results.repeated_matches())
     for training in trainings(tables):
         if training.key in tables.lineages:
             score = (await verdicts.of(tables, training.key)).get("uneven_score")
             if score is not None:
-                found.append(_uneven(training, score))
-    return found
+                problems.append(_uneven(training, score))
+    return problems
 
 
 def _repeated_matches(tables: Tables, matches: Sequence[RepeatedMatch]) -> Iterator[Problem]:

@@ -15,17 +15,17 @@ from ringraft.training.history.workers import Suspect
 
 def of_outliers(tables: Tables, suspects: Iterable[Suspect]) -> Iterator[Problem]:
     """``suspects`` are those of the leader's last search."""
-    for name, one in tables.outliers.items():
-        if one.since_wall_ms is not None and name not in tables.distrusts:
+    for name, outlier in tables.outliers.items():
+        if outlier.since_wall_ms is not None and name not in tables.distrusts:
             cause = (
-                f"{one.node_id} is out of service for matches, because its results differ, and those since "
-                f"{rfc3339(one.since_wall_ms)} do not count: {one.cause}"
+                f"{outlier.node_id} is out of service for matches, because its results differ, and those since "
+                f"{rfc3339(outlier.since_wall_ms)} do not count: {outlier.cause}"
             )
-            fix = f"to take its self-play games out too, run ringraft node ban {one.node_id}"
-            title = f"Worker {one.node_id} is out of service for matches"
-            notice = Notice("training", title, (f"worker_outlier:{name}:{one.wall_ms}",))
-            page = page_of("machines", node=one.node_id)
-            yield Problem(Kind.WORKER_OUTLIER, one.node_id, ERROR, cause, fix, page, one.wall_ms, notice)
+            fix = f"to take its self-play games out too, run ringraft node ban {outlier.node_id}"
+            title = f"Worker {outlier.node_id} is out of service for matches"
+            notice = Notice("training", title, (f"worker_outlier:{name}:{outlier.wall_ms}",))
+            page = page_of("machines", node=outlier.node_id)
+            yield Problem(Kind.WORKER_OUTLIER, outlier.node_id, ERROR, cause, fix, page, outlier.wall_ms, notice)
     aside = set_aside(tables)
     for node_id, _, why, rival in suspects:
         if rival is not None and node_id not in aside and rival not in aside:

@@ -31,16 +31,18 @@ OUTAGE_S: Final = 300.0
 
 def of_pools(tables: Tables, problems: Iterable[PoolProblem], settings: NotifySettings) -> Iterator[Problem]:
     """Budgets that run out, and pools that cannot rent or go on paying. A raised budget is a new one."""
-    for one in problems:
-        if one.code == WAITING:
-            yield Problem(one.code, one.pool, INFO, one.detail, one.fix, "machines")
+    for problem in problems:
+        if problem.code == WAITING:
+            yield Problem(problem.code, problem.pool, INFO, problem.detail, problem.fix, "machines")
             continue
-        budget = tables.pools[one.pool].order.budget_micros if "budget" in one.code else ""
-        codes = (Kind.POOL_BUDGET_LOW, one.code) if one.code == Kind.POOL_BUDGET_SPENT else (one.code,)
-        title = f"Pool {one.pool} {TITLES.get(one.code, 'needs attention')}"
-        after_s = min(OUTAGE_S, settings.stuck_s) if one.is_outage else 0.0
-        after_s = settings.stuck_s if one.code in PASSING_CODES and not one.is_urgent else after_s
-        notice = Notice("budget", title, tuple(f"{code}:{one.pool}:{budget}" for code in codes), after_s, one.machines)
-        severity = ERROR if one.is_urgent else WARNING
-        fix = one.fix if "ringraft " in one.fix else f"{one.fix}; see ringraft pool show {one.pool}"
-        yield Problem(one.code, one.pool, severity, one.detail, fix, "machines", notice=notice)
+        budget = tables.pools[problem.pool].order.budget_micros if "budget" in problem.code else ""
+        codes = (Kind.POOL_BUDGET_LOW, problem.code) if problem.code == Kind.POOL_BUDGET_SPENT else (problem.code,)
+        title = f"Pool {problem.pool} {TITLES.get(problem.code, 'needs attention')}"
+        after_s = min(OUTAGE_S, settings.stuck_s) if problem.is_outage else 0.0
+        after_s = settings.stuck_s if problem.code in PASSING_CODES and not problem.is_urgent else after_s
+        notice = Notice(
+            "budget", title, tuple(f"{code}:{problem.pool}:{budget}" for code in codes), after_s, problem.machines
+        )
+        severity = ERROR if problem.is_urgent else WARNING
+        fix = problem.fix if "ringraft " in problem.fix else f"{problem.fix}; see ringraft pool show {problem.pool}"
+        yield Problem(problem.code, problem.pool, severity, problem.detail, fix, "machines", notice=notice)

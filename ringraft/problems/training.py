@@ -104,16 +104,16 @@ class Training:
 
 def trainings(tables: Tables) -> list[Training]:
     loops = sorted(tables.loops.values(), key=lambda one: (not one.has_ended, one.created_wall_ms))
-    found = {
+    by_key = {
         key: Training(tables, key, loop, loop.state == ACTIVE)
         for key, loop in {one.key: one for one in loops}.items()
         if not loop.has_ended or (loop.state != CANCELLED and tables.wall_ms - loop.changed_wall_ms < ENDED_SHOWN_MS)
     }
     for one in tables.campaigns.values():
         key = key_of(one.order)
-        if one.state == ACTIVE and key in tables.datasets and not (key in found and found[key].is_running):
-            found[key] = Training(tables, key, None, True)
-    return [found[key] for key in sorted(found)]
+        if one.state == ACTIVE and key in tables.datasets and not (key in by_key and by_key[key].is_running):
+            by_key[key] = Training(tables, key, None, True)
+    return [by_key[key] for key in sorted(by_key)]
 
 
 def of_training(tables: Tables) -> Iterator[Problem]:
@@ -126,38 +126,38 @@ def of_training(tables: Tables) -> Iterator[Problem]:
 
 
 def _input_ignored(training: Training) -> Problem | None:
-    found = [
+    unread = [
         one
         for one in training.health.unread
         if training.still_runs(READERS.get(one.subject, "evaluation"), one.game_version)
     ]
-    if not found:
+    if not unread:
         return None
-    cause = ", and ".join(f"{UNREAD[one.subject]} ({one.work_id})" for one in found)
-    fix = f"correct the program, and add the game again; read ringraft work logs {found[0].work_id}"
-    since_ms, keys = min(one.since_wall_ms for one in found), (f"{one.game_version}:{one.subject}" for one in found)
+    cause = ", and ".join(f"{UNREAD[one.subject]} ({one.work_id})" for one in unread)
+    fix = f"correct the program, and add the game again; read ringraft work logs {unread[0].work_id}"
+    since_ms, keys = min(one.since_wall_ms for one in unread), (f"{one.game_version}:{one.subject}" for one in unread)
     return training.problem(Kind.INPUT_IGNORED, ERROR, "ignores an input", cause, fix, since_ms, ":".join(keys))
 
 
 def _diverged(training: Training) -> Problem | None:
-    if (found := training.health.diverged) is None:
+    if (finding := training.health.diverged) is None:
         return None
-    attempts = "1 attempt" if found.count == 1 else f"{found.count} attempts in a row"
-    cause = f"{attempts}, the last of {found.work_id}"
-    fix = f"change a parameter, such as the learning rate; read ringraft work logs {found.work_id}"
-    problem = training.problem(Kind.TRAINING_DIVERGED, ERROR, "has diverged", cause, fix, found.since_wall_ms)
-    return replace(problem, quote=found.subject)
+    attempts = "1 attempt" if finding.count == 1 else f"{finding.count} attempts in a row"
+    cause = f"{attempts}, the last of {finding.work_id}"
+    fix = f"change a parameter, such as the learning rate; read ringraft work logs {finding.work_id}"
+    problem = training.problem(Kind.TRAINING_DIVERGED, ERROR, "has diverged", cause, fix, finding.since_wall_ms)
+    return replace(problem, quote=finding.subject)
 
 
 def _bad_file(training: Training) -> Problem | None:
     excluded = {one.selection.file for one in rules_of(training.tables, source_of(training.tables, training.key))}
-    if not training.health.suspects or (found := training.health.suspects[-1]).sha256 in excluded:
+    if not training.health.suspects or (suspect := training.health.suspects[-1]).sha256 in excluded:
         return None
-    cause = f"{found.work_id} may have failed on {found.name}, the file {found.sha256.hex()}"
+    cause = f"{suspect.work_id} may have failed on {suspect.name}, the file {suspect.sha256.hex()}"
     has_failed = training.loop is not None and training.loop.state == FAILED
     fix = f"if the file is damaged, {'resume the loop after' if has_failed else 'run'} ringraft dataset exclude "
-    fix += f"{training.game} --file {found.sha256.hex()}"
-    since_ms, key = found.since_wall_ms, found.sha256.hex()
+    fix += f"{training.game} --file {suspect.sha256.hex()}"
+    since_ms, key = suspect.since_wall_ms, suspect.sha256.hex()
     return training.problem(Kind.TRAINING_FAILS_ON_FILE, ERROR, "cannot train", cause, fix, since_ms, key)
 
 

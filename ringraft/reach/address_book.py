@@ -118,19 +118,19 @@ class AddressBook:
 
     def learn(self, node_id: str, addresses: Sequence[str]) -> None:
         """Set a node's addresses, in its order of preference. An address that worked stays first."""
-        known = by_preference(addresses, has_tailnet=self._has_tailnet)[:NODE_ADDRESSES_MAX]
+        preferred = by_preference(addresses, has_tailnet=self._has_tailnet)[:NODE_ADDRESSES_MAX]
         before = self._groups.get(node_id, [])
-        if set(known) == set(before):
+        if set(preferred) == set(before):
             return
         for address in before:
             if self._owner.get(address) == node_id:
                 del self._owner[address]
-        kept = [address for address in before[:1] if address in known and address in self._known]
-        self._groups[node_id] = [*kept, *(address for address in known if address not in kept)]
-        for address in known:
+        kept = [address for address in before[:1] if address in preferred and address in self._known]
+        self._groups[node_id] = [*kept, *(address for address in preferred if address not in kept)]
+        for address in preferred:
             # The first owner keeps an address, so a node cannot take over another's traffic by advertising it.
             self._owner.setdefault(address, node_id)
-        if not known:
+        if not preferred:
             del self._groups[node_id]
 
     def forget(self, node_id: str) -> None:
@@ -162,13 +162,13 @@ class AddressBook:
     # Internals.
 
     def _of(self, address: str) -> _AddressState:
-        found = self._known.pop(address, None)
-        if found is None:
-            found = _AddressState(self._now_s())
+        state = self._known.pop(address, None)
+        if state is None:
+            state = _AddressState(self._now_s())
             if len(self._known) >= ADDRESSES_MAX:
                 del self._known[next(iter(self._known))]
-        self._known[address] = found  # Reinsert as the most recently used.
-        return found
+        self._known[address] = state  # Reinsert as the most recently used.
+        return state
 
     def _is_blocked(self, address: str, now_s: float) -> bool:
         known = self._known.get(address)

@@ -68,13 +68,13 @@ class Stream:
 
     async def whole(self, bytes_max: int, *, within_s: float) -> bytes:
         """Read the whole body. Raises Reset, StreamTimeout, or ValueError if it exceeds ``bytes_max``."""
-        found = bytearray()
+        body = bytearray()
         async with aclosing(self.chunks(within_s=within_s)) as chunks:
             async for data in chunks:
-                found += data
-                if len(found) > bytes_max:
+                body += data
+                if len(body) > bytes_max:
                     raise ValueError(f"the body has more than {bytes_max} bytes")
-        return bytes(found)
+        return bytes(body)
 
     def answer(self, head: Head) -> None:
         """Send the response's status and headers. Raises Reset, ValueError."""

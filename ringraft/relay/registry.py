@@ -35,13 +35,13 @@ class TunnelRegistry:
 
     def check(self, node_id: str, incarnation: int) -> None:
         """Raise Refused if a connection from this node would not be accepted."""
-        known = self._connections.get(node_id)
-        if known is not None and known.incarnation > incarnation:
+        current = self._connections.get(node_id)
+        if current is not None and current.incarnation > incarnation:
             raise Refused(
                 "conflict",
-                f"{node_id} is already connected to this relay with the newer incarnation {known.incarnation}",
+                f"{node_id} is already connected to this relay with the newer incarnation {current.incarnation}",
             )
-        if known is None and len(self._connections) >= self._connections_max:
+        if current is None and len(self._connections) >= self._connections_max:
             raise Refused(
                 "rate_limited",
                 f"this node holds {self._connections_max} relay connections (relay.connections_max); ask another voter",

@@ -190,19 +190,19 @@ def _installed(requirement: str) -> importlib.metadata.Distribution | None:
 
 def _closure(wanted: Iterable[str]) -> tuple[importlib.metadata.Distribution, ...]:
     """Return the installed distributions that ``wanted`` needs. One for another platform is simply not installed."""
-    found: dict[str, importlib.metadata.Distribution] = {}
+    by_name: dict[str, importlib.metadata.Distribution] = {}
     waiting, seen = list(wanted), set()
     while waiting:
         match = REQUIREMENT.match(waiting.pop())
         if match is None or match[0] in seen or (distribution := _installed(match[0])) is None:
             continue
         seen.add(match[0])
-        found[distribution.name] = distribution
+        by_name[distribution.name] = distribution
         extras = {extra.strip() for extra in (match[2] or "").split(",")}
         for line in distribution.requires or ():
             if not (only_for := EXTRA.findall(line)) or extras.intersection(only_for):
                 waiting.append(line)
-    return tuple(found[name] for name in sorted(found))
+    return tuple(by_name[name] for name in sorted(by_name))
 
 
 def _named(kind: str, found: tuple[importlib.metadata.Distribution, ...]) -> Distributions:

@@ -141,13 +141,13 @@ class LocalAdds:
 
     async def _take(self, add: LocalAdd) -> LocalAdd:
         async with self._disk:
-            known = self._calls.get(add.call)
-            if known is not None:
-                if (self._held[known].verb, self._held[known].body) != (add.verb, add.body):
+            held_key = self._calls.get(add.call)
+            if held_key is not None:
+                if (self._held[held_key].verb, self._held[held_key].body) != (add.verb, add.body):
                     raise KeyTaken(
                         f"the key {add.key} is already queued on this node with a different request; use a new key"
                     )
-                return self._held[known]
+                return self._held[held_key]
             if len(self) >= QUEUED_MAX or self._bytes + add.size_bytes > QUEUED_BYTES_MAX:
                 raise LocalFull(
                     f"{len(self)} add requests ({self._bytes} bytes) are already queued on this node; the limit is "
@@ -214,7 +214,7 @@ def _read(directory: Path) -> list[LocalAdd]:
     directory.mkdir(parents=True, exist_ok=True, mode=DIRECTORY_MODE)
     for leftover in directory.glob("*.tmp"):
         leftover.unlink()
-    found = []
+    adds = []
     for path in sorted(directory.glob("*.json")):
         try:
             add = LocalAdd.decoded(path.read_bytes())
@@ -227,6 +227,6 @@ def _read(directory: Path) -> list[LocalAdd]:
                 "the file of a queued add request is damaged action=local_damaged file=%s error=%s", path.name, error
             )
             continue
-        found.append(add)
+        adds.append(add)
     sync_directory(directory)
-    return found
+    return adds

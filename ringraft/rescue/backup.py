@@ -300,17 +300,17 @@ def _unpacked(path: Path, offset: int, payload: bytes) -> list[Any]:
 
 def _head(path: Path, offset: int, payload: bytes) -> Head:
     try:
-        found = msgpack.unpackb(payload, strict_map_key=True, max_ext_len=0)
+        head = msgpack.unpackb(payload, strict_map_key=True, max_ext_len=0)
     except (ValueError, msgpack.UnpackException) as error:
         raise BackupDamaged(path, offset, f"the header is not msgpack: {error}") from error
-    if type(found) is not dict or type(found.get("format_version")) is not int:
+    if type(head) is not dict or type(head.get("format_version")) is not int:
         raise BackupDamaged(path, offset, "this is not the header of a backup")
-    if not ITEMS_FORMAT <= (version := found["format_version"]) <= FORMAT_VERSION:
+    if not ITEMS_FORMAT <= (version := head["format_version"]) <= FORMAT_VERSION:
         detail = f"the backup has format {version}, and this program reads {ITEMS_FORMAT} to {FORMAT_VERSION}"
         raise BackupDamaged(path, offset, detail)
     kinds = {"int": int, "str": str, "bool": bool}
-    if set(found) != {field.name for field in fields(Head)} or any(
-        type(found[field.name]) is not kinds[str(field.type)] for field in fields(Head)
+    if set(head) != {field.name for field in fields(Head)} or any(
+        type(head[field.name]) is not kinds[str(field.type)] for field in fields(Head)
     ):
         raise BackupDamaged(path, offset, "the header has the wrong fields")
-    return Head(**found)
+    return Head(**head)

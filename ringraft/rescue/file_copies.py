@@ -236,12 +236,12 @@ def _link(source: Path, link: Path) -> bool:
 
 def _each(holds: Callable[[str], bool], files: Sequence[str], progress: Progress) -> set[str]:
     """The files for which ``holds`` is true. It runs in several threads."""
-    found, pool = set(), ThreadPoolExecutor(THREADS)
+    held, pool = set(), ThreadPoolExecutor(THREADS)
     try:
         for done, (sha256, is_so) in enumerate(zip(files, pool.map(holds, files), strict=True), 1):
             if is_so:
-                found.add(sha256)
+                held.add(sha256)
             progress(done, len(files))
     finally:
         pool.shutdown(cancel_futures=True)
-    return found
+    return held

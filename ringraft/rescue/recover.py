@@ -104,10 +104,10 @@ class StoppedNode:
 
         The old log is kept beside the data directory. Raises RescueRefused, DiskFailed, OSError.
         """
-        found, data_dir = self.found, self.found.data_dir
-        if found.identity.node_id in learners:
-            raise RescueRefused(f"{found.identity.node_id} is the remaining voter, and cannot also be a learner")
-        identity = replace(found.identity, data_id=secrets.token_hex(16), incarnation=found.identity.incarnation + 1)
+        stored, data_dir = self.found, self.found.data_dir
+        if stored.identity.node_id in learners:
+            raise RescueRefused(f"{stored.identity.node_id} is the remaining voter, and cannot also be a learner")
+        identity = replace(stored.identity, data_id=secrets.token_hex(16), incarnation=stored.identity.incarnation + 1)
         formation_id = refounded(self.machine.tables.formation_id, secrets.token_hex(15))
         own = VoterRecord(identity.node_id, address, identity.data_id, identity.incarnation, True, COMMAND_VERSION)
         rows = [own, *(VoterRecord(name, where) for name, where in sorted(learners.items()))]
@@ -117,14 +117,14 @@ class StoppedNode:
         kept = data_dir.with_name(f"{data_dir.name}{OLD_LOG_SUFFIX}{stamp}")
         prepared.mkdir(mode=0o700)
         try:
-            write_log(prepared, self.machine, term=max(1, found.term))
+            write_log(prepared, self.machine, term=max(1, stored.term))
             kept.mkdir(mode=0o700)
         except BaseException:
             shutil.rmtree(prepared)
             raise
         self._swap_logs(prepared, kept)
         self._directory.save(identity)
-        return Recovered(found, kept, self.machine.index, self.machine.epoch.generation, formation_id)
+        return Recovered(stored, kept, self.machine.index, self.machine.epoch.generation, formation_id)
 
     def _swap_logs(self, prepared: Path, kept: Path) -> None:
         """Swap the old log for the new one.

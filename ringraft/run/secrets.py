@@ -26,7 +26,7 @@ def usable(files: Mapping[str, Path]) -> dict[str, Path]:
 
     The worker advertises only the readable ones, so it gets no item that needs another.
     """
-    found = {}
+    paths = {}
     for name, path in files.items():
         try:
             read(name, path)
@@ -37,5 +37,5 @@ def usable(files: Mapping[str, Path]) -> dict[str, Path]:
                 name,
             )
         else:
-            found[name] = path
-    return found
+            paths[name] = path
+    return paths

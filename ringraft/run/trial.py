@@ -39,17 +39,17 @@ def run(task: Task) -> dict[str, Any]:
 
 def _cuda(task: Task) -> dict[str, Any]:
     """Repeat the worker's test with a program's user and environment."""
-    found = detect({})
-    faults = found.failures + [
+    detection = detect({})
+    faults = detection.failures + [
         f"CUDA fails on {gpu.name}: {fault}"
-        for name, gpu in found.gpus.items()
+        for name, gpu in detection.gpus.items()
         if (fault := asyncio.run(Cuda().fault(name, with_memory=True)))
     ]
     if faults:
         step = Step("cuda", "failed", "; ".join(faults))
-    elif found.gpus:
+    elif detection.gpus:
         gpu_names = (
-            f"{gpu['name']} ({gpu['vram_gb']:g} GB)" if "vram_gb" in gpu else gpu["name"] for gpu in found.offered
+            f"{gpu['name']} ({gpu['vram_gb']:g} GB)" if "vram_gb" in gpu else gpu["name"] for gpu in detection.offered
         )
         step = Step("cuda", "ok", f"works on {', '.join(gpu_names)}")
     else:

@@ -138,15 +138,15 @@ class Patience(NamedTuple):
 
 def _behind_among(tables: Tables, items: Iterable[Item], worker: str, log_ms: int) -> Iterator[Item]:
     """The items that are overdue, or that the worker should finish before their holders do."""
-    known: dict[tuple[str, Size], Patience] = {}
+    patience: dict[tuple[str, Size], Patience] = {}
     for item in items:
         assert item.grant is not None
         holder = item.grant.node_id.lower()
         alike = (holder, size_of(tables, item))
-        if alike not in known:
-            known[alike] = _patience(tables, item, holder, worker)
+        if alike not in patience:
+            patience[alike] = _patience(tables, item, holder, worker)
         ran_ms = speeds.ran_ms(item.grant, log_ms)
-        if ran_ms > known[alike].until_ms or (ran_ms < known[alike].from_ms and not item.has_exited):
+        if ran_ms > patience[alike].until_ms or (ran_ms < patience[alike].from_ms and not item.has_exited):
             yield item
 
 

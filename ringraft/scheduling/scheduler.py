@@ -395,13 +395,13 @@ def _further_queues(census: Census, claim: Claim) -> list[Queue]:
     """Return the first queues beyond the census's whose items fit on the claiming worker now."""
     if census.is_complete:
         return []
-    spare, known = spare_of(census.tables, claim), {queue.key for queue in census.queues}
+    spare, listed = spare_of(census.tables, claim), {queue.key for queue in census.queues}
 
     def fits(shape: ShapeKey) -> bool:
         is_asked_for = claim.work_types is None or shape.work_type in claim.work_types
         return is_asked_for and spare.has_resources(shape) and spare.refuses(shape) is None
 
-    return list(islice((queue for queue in census.queues_where(fits) if queue.key not in known), FURTHER_QUEUES_MAX))
+    return list(islice((queue for queue in census.queues_where(fits) if queue.key not in listed), FURTHER_QUEUES_MAX))
 
 
 def _stops(decision: Decision, engine: Item) -> bool:

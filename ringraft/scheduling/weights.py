@@ -55,17 +55,17 @@ def weights_of(tables: Tables, sources: Iterable[Party]) -> dict[Party, float]:
 
 def _computed_weights(tables: Tables, kinds: Collection[Party]) -> dict[Party, float]:
     """Multiply each work type's weight by its variant's: the set one, or its factor beside the other unset ones."""
-    known = {name: record.weight for (of, name), record in tables.factors.items() if of == "config"}
-    mean_factor = fmean(known.values()) if known else WEIGHT_DEFAULT
+    factors = {name: record.weight for (of, name), record in tables.factors.items() if of == "config"}
+    mean_factor = fmean(factors.values()) if factors else WEIGHT_DEFAULT
     names = {kind: kind[-1].partition("/")[::2] for kind in kinds}
     unset = [
-        known.get(variant, mean_factor) for _, variant in names.values() if ("config", variant) not in tables.weights
+        factors.get(variant, mean_factor) for _, variant in names.values() if ("config", variant) not in tables.weights
     ]
     computed = {}
     for kind, (work_type, variant) in names.items():
         if (record := tables.weights.get(("config", variant))) is not None:
             of_variant = record.weight / WEIGHT_DEFAULT
         else:
-            of_variant = known.get(variant, mean_factor) / fmean(unset)
+            of_variant = factors.get(variant, mean_factor) / fmean(unset)
         computed[kind] = weight_of(tables, "type", work_type) * of_variant
     return computed

@@ -309,19 +309,19 @@ def node_entry(name: str, raw: Any) -> NodeEntry:
 
 
 def _capabilities(raw: Any) -> dict[str, Any]:
-    found: dict[str, Any] = coerce(_CAPABILITIES, _mapping(raw))
-    for field in found:
+    declared: dict[str, Any] = coerce(_CAPABILITIES, _mapping(raw))
+    for field in declared:
         if field not in _CAPABILITIES.fields:
             raise Fault(f"has an unknown field {field}{nearest(str(field), _CAPABILITIES.fields)}")
     try:
-        fault = capabilities_fault(msgpack.packb(found))
+        fault = capabilities_fault(msgpack.packb(declared))
     except TypeError as error:
         fault = str(error)
     if fault is not None:
         raise Fault(f"is invalid: {fault}; for example {{gpus: [{{name: RTX 4090}}], cpus: 8}}")
-    if found.get("gpus"):
-        found["gpus"] = [each for gpu in found["gpus"] for each in _counted(gpu)]
-    return found
+    if declared.get("gpus"):
+        declared["gpus"] = [each for gpu in declared["gpus"] for each in _counted(gpu)]
+    return declared
 
 
 def _counted(gpu: dict[str, Any]) -> list[dict[str, Any]]:
@@ -351,15 +351,15 @@ def _executors(raw: Any) -> dict[str, dict[str, Any]]:
 
 
 def _by_provider(raw: Any, hint: Any) -> dict[str, str]:
-    found: dict[str, str] = {}
+    values: dict[str, str] = {}
     for name, value in _mapping(raw).items():
         if name not in PAID:
             raise Fault(f"names the provider {schema.shown(name)}; it must be {' or '.join(PAID)}")
         try:
-            found[name] = str(typed(hint, value))
+            values[name] = str(typed(hint, value))
         except Fault as fault:
             raise Fault(f"entry {name} {fault}") from None
-    return found
+    return values
 
 
 def _rates(raw: Any) -> dict[str, float]:

@@ -159,14 +159,14 @@ def _secret_in(key: str, path: Path, values: Values, make: Callable[[list[str]],
 
 
 def _secret_warnings(keys: tuple[str, ...]) -> list[str]:
-    found = []
+    warnings = []
     if any(len(key) < SECRET_CHARS_ADVISED for key in keys):
-        found.append(f"the cluster secret is shorter than {SECRET_CHARS_ADVISED} characters; use a longer one")
+        warnings.append(f"the cluster secret is shorter than {SECRET_CHARS_ADVISED} characters; use a longer one")
     if any(re.search(r"\s#", key) for key in keys):
-        found.append("the text from # on counts as part of the cluster secret; put a comment on its own line")
+        warnings.append("the text from # on counts as part of the cluster secret; put a comment on its own line")
     if len(keys) > 1 and any(" " in key for key in keys):
-        found.append("the cluster secret has two lines, and both give admin access; start a comment line with #")
-    return found
+        warnings.append("the cluster secret has two lines, and both give admin access; start a comment line with #")
+    return warnings
 
 
 def _derive_bind(values: Values) -> None:

@@ -122,14 +122,14 @@ def _read_host_lists(content: Mapping[Any, Any], document: Document) -> None:
 def _read_node(form: str, name: str, entry: Any, nodes: dict[str, NodeEntry], document: Document) -> None:
     ignored: list[str] = []
     if isinstance(entry, Mapping):
-        known = {f.name for f in fields(NodeEntry)}
+        allowed = {f.name for f in fields(NodeEntry)}
         entry = {RENAMED.get(str(key), key): value for key, value in entry.items()}
         document.by_host[name], faults = per_host.host_settings(entry.pop(per_host.FIELD, None))
         document.faults += [f"{form} entry {name}: {fault}" for fault in faults]
-        ignored = sorted(str(key) for key in entry if key not in known and not is_note(key))
+        ignored = sorted(str(key) for key in entry if key not in allowed and not is_note(key))
         if form == "hosts":
             # Legacy files have dozens of unused fields, so typos cannot be detected there.
-            entry = {key: value for key, value in entry.items() if key in known and value is not None}
+            entry = {key: value for key, value in entry.items() if key in allowed and value is not None}
     try:
         nodes[name] = node_entry(name, entry)
     except Fault as fault:

@@ -136,19 +136,19 @@ class NodeEntry:
 
     def capabilities(self) -> dict[str, Any]:
         """Return the capabilities that this entry declares, in the API's format."""
-        found: dict[str, Any] = {}
+        declared: dict[str, Any] = {}
         if self.gpu:
             gpu: dict[str, Any] = {"name": self.gpu}
             if self.gpu_vram_gb is not None:
                 gpu["vram_gb"] = self.gpu_vram_gb
-            found["gpus"] = [dict(gpu) for _ in range(1 if self.gpu_count is None else self.gpu_count)]
+            declared["gpus"] = [dict(gpu) for _ in range(1 if self.gpu_count is None else self.gpu_count)]
         if self.cpus is not None:
-            found["cpus"] = self.cpus
+            declared["cpus"] = self.cpus
         if self.memory_gb is not None:
-            found["memory_gb"] = self.memory_gb
+            declared["memory_gb"] = self.memory_gb
         if self.labels:
-            found["labels"] = dict(self.labels)
-        return found
+            declared["labels"] = dict(self.labels)
+        return declared
 
 
 @dataclass(frozen=True, slots=True)

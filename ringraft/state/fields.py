@@ -105,7 +105,7 @@ def _pair(inner: list[FieldCodec], kind: type[Any] = tuple) -> FieldCodec:
 
 
 def _enum(kind: type[StrEnum]) -> FieldCodec:
-    known = {one.value: one for one in kind}
+    members = {one.value: one for one in kind}
 
     def encode(value: Any) -> Any:
         if type(value) is not kind:
@@ -113,9 +113,9 @@ def _enum(kind: type[StrEnum]) -> FieldCodec:
         return value.value
 
     def decode(value: Any, where: Place) -> Any:
-        if not isinstance(value, str) or value not in known:
+        if not isinstance(value, str) or value not in members:
             raise CodecError(f"{path_of(where)} is {value!r}, which is not a {kind.__name__}")
-        return known[value]
+        return members[value]
 
     return FieldCodec(encode, decode)
 
@@ -159,20 +159,20 @@ class RecordCodec:
 
     def __init__(self, kind: Any) -> None:
         hints = get_type_hints(kind)
-        found = [(name, default, codec_for(hints[name])) for name, default in fields_of(kind)]
+        codecs = [(name, default, codec_for(hints[name])) for name, default in fields_of(kind)]
         self._kind = kind
-        self._fields = [(name, default, coding.plain, coding.encode) for name, default, coding in found]
-        self._plain = {name: coding.plain for name, _, coding in found}
-        self._defaults = [default for _, default, _ in found]
-        self._numbers = range(len(found))
-        self._codings = {name: coding for name, _, coding in found}
-        self._readers = [(name, default, coding.plain, coding.decode) for name, default, coding in found]
-        self._required = frozenset(name for name, default, _ in found if default is MISSING)
-        self.is_flat = not any(_has_record(hints[name]) for name, _, _ in found)
+        self._fields = [(name, default, coding.plain, coding.encode) for name, default, coding in codecs]
+        self._plain = {name: coding.plain for name, _, coding in codecs}
+        self._defaults = [default for _, default, _ in codecs]
+        self._numbers = range(len(codecs))
+        self._codings = {name: coding for name, _, coding in codecs}
+        self._readers = [(name, default, coding.plain, coding.decode) for name, default, coding in codecs]
+        self._required = frozenset(name for name, default, _ in codecs if default is MISSING)
+        self.is_flat = not any(_has_record(hints[name]) for name, _, _ in codecs)
         """Whether it contains only scalars and tuples, so that ``listed`` can be packed without conversion."""
-        self._shortest = len(found) - len(later_fields(kind))
+        self._shortest = len(codecs) - len(later_fields(kind))
         """Minimum length of the list form. Later fields are omitted from the end while they have their defaults."""
-        names = [name for name, _, _ in found]
+        names = [name for name, _, _ in codecs]
         # attrgetter reads all fields in one call, but returns a bare value for a single name.
         self.parts: Callable[[Any], tuple[Any, ...]] = (
             attrgetter(*names) if len(names) > 1 else lambda value: tuple([getattr(value, name) for name in names])

@@ -363,7 +363,7 @@ class Load:
         own, fraction = _gpus_for(requirements, capabilities, version), need_of(requirements).fraction
         if version >= EXCLUSIVE_GPUS_SINCE:
             own &= ~_exclusive_gpus(capabilities)
-        found = []
+        fitting = []
         for shared_gpu, sharers in self.shared.items():
             left = self._left_of(shared_gpu) - fraction
             if left < 0:
@@ -371,5 +371,5 @@ class Load:
             # The worker chose the GPU, so every GPU that it may have chosen must suit the new item.
             candidates = _gpus_for_all(sharers, capabilities, version)
             if candidates and not candidates & ~own:
-                found.append((shared_gpu != preferred, left, shared_gpu))
-        return min(found)[-1] if found else None
+                fitting.append((shared_gpu != preferred, left, shared_gpu))
+        return min(fitting)[-1] if fitting else None

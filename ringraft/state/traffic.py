@@ -24,8 +24,8 @@ def note(tables: Tables, op: NoteTraffic, at: EntryContext) -> Decision | Reject
         return Rejected("not_found", f"there is no node {op.node_id}: register it first")
     if len(op.loops) > LOOPS_MAX or min(op.in_bytes, op.out_bytes, *(min(one[1:]) for one in op.loops)) < 0:
         return Rejected("invalid_field", f"a report has at most {LOOPS_MAX} loops, and no count below 0")
-    known = tables.traffic.get(name)
-    if known is not None and op.report <= known.report:
+    before = tables.traffic.get(name)
+    if before is not None and op.report <= before.report:
         return Decision(Done({"status": "exists"}))
     machine, in_bytes, out_bytes = tables.machines.get(name), op.in_bytes, op.out_bytes
     prices = None if machine is None else machine.traffic_prices
@@ -34,7 +34,7 @@ def note(tables: Tables, op: NoteTraffic, at: EntryContext) -> Decision | Reject
         in_bytes = max(0, min(in_bytes, most - machine.traffic.in_bytes))
         out_bytes = max(0, min(out_bytes, most - machine.traffic.out_bytes))
     more = _priced(in_bytes, out_bytes, prices)
-    total = traffic_sum(NO_TRAFFIC if known is None else known.traffic, more)
+    total = traffic_sum(NO_TRAFFIC if before is None else before.traffic, more)
     records: dict[RecordId, Any] = {("traffic", name): TrafficRecord(name, op.report, total)}
     if machine is not None:
         records["machine", name] = replace(machine, traffic=traffic_sum(machine.traffic, more))

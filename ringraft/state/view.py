@@ -115,10 +115,10 @@ def _take_added(requirements: Any, name: str) -> Any:
     return requirements.pop(name, None)
 
 
-def item(one: Item, token: int | None = None) -> WorkItem:
+def item(record: Item, token: int | None = None) -> WorkItem:
     """A work item as GET /work/item shows it. With a token, the lease is that of the matching gang member."""
     # This runs for every claimed item, so fields that are usually empty are tested before any call.
-    spec, state, grant, end = one.spec, one.state, one.grant, one.end
+    spec, state, grant, end = record.spec, record.state, record.grant, record.end
     new = spec.new
     lease: Lease | None = None
     started_at = None
@@ -126,20 +126,20 @@ def item(one: Item, token: int | None = None) -> WorkItem:
         if state in LEASED:
             expires_at = rfc3339(grant.expires_wall_ms)
             lease = {"node_id": grant.node_id, "token": grant.token, "expires_at": expires_at}
-            if one.shared_gpus:
-                lease["shared_gpu"] = one.shared_gpus[0]
-            if one.gpu_name is not None and one.gpu_name[0] == grant.token:
-                lease["gpu_name"] = one.gpu_name[1]
+            if record.shared_gpus:
+                lease["shared_gpu"] = record.shared_gpus[0]
+            if record.gpu_name is not None and record.gpu_name[0] == grant.token:
+                lease["gpu_name"] = record.gpu_name[1]
         if grant.started_wall_ms is not None and (state is RUNNING or state in FINAL):
             started_at = rfc3339(grant.started_wall_ms)
-    not_before_ms = new.not_before_wall_ms if one.wake_wall_ms in (None, FOR_LEADER_WALL_MS) else one.wake_wall_ms
+    not_before_ms = new.not_before_wall_ms if record.wake_wall_ms in (None, FOR_LEADER_WALL_MS) else record.wake_wall_ms
     shown: WorkItem = {
         "work_id": spec.work_id,
         "work_type": new.work_type,
         "config": unpacked(new.config) or {},
-        "priority": new.priority if one.set_priority is None else one.set_priority,
+        "priority": new.priority if record.set_priority is None else record.set_priority,
         "state": STATE_NAMES[state],
-        "attempt": one.attempt,
+        "attempt": record.attempt,
         "max_attempts": new.max_attempts,
         "timeout_s": None if new.timeout_ms is None else seconds(new.timeout_ms),
         "depends_on": list(new.depends_on),
@@ -151,23 +151,23 @@ def item(one: Item, token: int | None = None) -> WorkItem:
         "unique_key": new.unique_key,
         "group": new.group,
         "parent": spec.parent,
-        "gang": _gang(one, lease, token) if new.gang_size else None,
+        "gang": _gang(record, lease, token) if new.gang_size else None,
         "created_at": rfc3339(spec.created_wall_ms),
         "started_at": started_at,
         "finished_at": None if end is None else rfc3339(end.wall_ms),
         "lease": lease,
-        "progress": None if one.progress is None else unpacked(one.progress),
+        "progress": None if record.progress is None else unpacked(record.progress),
         "result": None if end is None else unpacked(end.result),
-        "error": one.error,
+        "error": record.error,
         "artifacts": None if end is None else unpacked(end.artifacts),
-        "history": [_attempt(entry) for entry in one.history] if one.history else [],
+        "history": [_attempt(entry) for entry in record.history] if record.history else [],
     }
-    _add_optional_fields(shown, one)
+    _add_optional_fields(shown, record)
     return shown
 
 
-def _add_optional_fields(shown: WorkItem, one: Item) -> None:
-    spec, new = one.spec, one.spec.new
+def _add_optional_fields(shown: WorkItem, record: Item) -> None:
+    spec, new = record.spec, record.spec.new
     if (origin := new.origin) is not None:
         shown["origin"] = _origin(origin)
     if spec.submitter or spec.author:
@@ -188,14 +188,14 @@ def _add_optional_fields(shown: WorkItem, one: Item) -> None:
         shown["workdir_git"] = git_view(new.git)
     if new.rerun_of:
         shown["rerun_of"] = {"work_id": new.rerun_of, "resume": new.resumes}
-    if (saved := one.checkpoint) is not None:
+    if (saved := record.checkpoint) is not None:
         shown["checkpoint"] = _checkpoint(saved)
-    if one.partial_artifacts is not None:
-        shown["partial_artifacts"] = unpacked(one.partial_artifacts)
-    if one.wait is not None and one.waiting:
-        shown["waiting"] = one.waiting
+    if record.partial_artifacts is not None:
+        shown["partial_artifacts"] = unpacked(record.partial_artifacts)
+    if record.wait is not None and record.waiting:
+        shown["waiting"] = record.waiting
     if spec.retries is not None:
-        _add_retries(shown, one, spec.retries.given_back)
+        _add_retries(shown, record, spec.retries.given_back)
     if spec.minted is not None:
         shown["campaign"] = CampaignRef(*spec.minted).name
     if spec.trace:
@@ -286,19 +286,19 @@ def item_on(one: Item, node_id: str) -> WorkItem:
     return item(one, None if member is None else member.token)
 
 
-def _gang(one: Item, lease: Lease | None, token: int | None) -> ItemGang:
+def _gang(record: Item, lease: Lease | None, token: int | None) -> ItemGang:
     """The gang's size and members. Updates ``lease`` to that of the member with ``token``."""
-    new, rank = one.spec.new, None
+    new, rank = record.spec.new, None
     if lease is not None:
-        for number, member in enumerate(one.members):
+        for number, member in enumerate(record.members):
             if member.token == token:
                 rank, expires_at = number, rfc3339(member.expires_wall_ms)
                 lease |= {"node_id": member.node_id, "token": member.token, "expires_at": expires_at}
-                if one.shared_gpus:
-                    lease["shared_gpu"] = one.shared_gpus[number]
+                if record.shared_gpus:
+                    lease["shared_gpu"] = record.shared_gpus[number]
     members: list[GangMember] = [
         {"rank": number, "node_id": member.node_id, "has_exited": member.has_exited, "is_done": member.is_done}
-        for number, member in enumerate(one.members)
+        for number, member in enumerate(record.members)
     ]
     timeout_s = seconds(new.gang_timeout_ms)
     return {"size": new.gang_size, "timeout_s": timeout_s, "rank": rank, "members": members if lease else []}
@@ -328,20 +328,20 @@ class Filter(NamedTuple):
     arrays: bool | None = None
     """True selects only items in groups that are listed as one row (``Group.is_array``); False only the others."""
 
-    def takes(self, one: Item) -> bool:
-        if self.state is not None and one.state.value != self.state:
+    def takes(self, record: Item) -> bool:
+        if self.state is not None and record.state.value != self.state:
             return False
-        if self.work_type is not None and one.spec.new.work_type != self.work_type:
+        if self.work_type is not None and record.spec.new.work_type != self.work_type:
             return False
-        if self.group is not None and one.spec.new.group != self.group:
+        if self.group is not None and record.spec.new.group != self.group:
             return False
-        if self.grouped is not None and self.grouped == (one.spec.new.group is None):
+        if self.grouped is not None and self.grouped == (record.spec.new.group is None):
             return False
-        if self.prefix is not None and not one.spec.id.startswith(self.prefix.lower()):
+        if self.prefix is not None and not record.spec.id.startswith(self.prefix.lower()):
             return False
         if self.node_id is None:
             return True
-        return self.node_id.lower() in one.holders()
+        return self.node_id.lower() in record.holders()
 
 
 def page(tables: Tables, wanted: Filter, cursor: str | None, limit: int) -> tuple[list[Item], str | None]:
@@ -351,20 +351,20 @@ def page(tables: Tables, wanted: Filter, cursor: str | None, limit: int) -> tupl
         if not cursor.isascii() or not cursor.isdigit():
             raise ValueError(f"{cursor!r} is not a valid cursor: use next_cursor from the previous page")
         after = int(cursor)
-    found: list[Item] = []
+    items: list[Item] = []
     examined = 0
-    for seq, one in _candidates(tables, wanted, after):
-        if len(found) >= limit or examined >= PAGE_SCAN_MAX:
-            return found, str(after)
+    for seq, record in _candidates(tables, wanted, after):
+        if len(items) >= limit or examined >= PAGE_SCAN_MAX:
+            return items, str(after)
         after, examined = seq, examined + 1
-        if isinstance(one, bytes):
+        if isinstance(record, bytes):
             # An encoded item is PENDING and in no group (see ``items``).
             if wanted.state not in (None, PENDING) or wanted.grouped or wanted.arrays:
                 continue
-            one, examined = unpack_untouched(one), examined + DECODE_COST
-        if wanted.takes(one) and (wanted.arrays is None or wanted.arrays == _is_in_array(tables, one)):
-            found.append(one)
-    return found, None
+            record, examined = unpack_untouched(record), examined + DECODE_COST
+        if wanted.takes(record) and (wanted.arrays is None or wanted.arrays == _is_in_array(tables, record)):
+            items.append(record)
+    return items, None
 
 
 def _is_in_array(tables: Tables, one: Item) -> bool:

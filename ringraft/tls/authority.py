@@ -188,28 +188,28 @@ def _name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _described(found: x509.Certificate) -> Description:
+def _described(certificate: x509.Certificate) -> Description:
     def names(kind: type[x509.DNSName] | type[x509.IPAddress]) -> Sequence[str]:
         try:
-            alt_names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            alt_names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except x509.ExtensionNotFound:
             return []
         return [str(value) for value in alt_names.get_values_for_type(kind)]
 
     def first(oid: x509.ObjectIdentifier) -> str | None:
-        values = found.subject.get_attributes_for_oid(oid)
+        values = certificate.subject.get_attributes_for_oid(oid)
         return str(values[0].value) if values else None
 
     hosts = names(x509.DNSName)
     ids = [name.removesuffix(SUFFIX) for name in hosts if name.endswith(SUFFIX)]
-    left = found.not_valid_after_utc - datetime.datetime.now(datetime.UTC)
+    left = certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)
     return {
         "node_id": ids[0] if ids else None,
         "name": first(NameOID.COMMON_NAME),
         "role": first(NameOID.ORGANIZATIONAL_UNIT_NAME) if ids else "authority",
         "hosts": [*(name for name in hosts if not name.endswith(SUFFIX)), *names(x509.IPAddress)],
-        "begins_at": found.not_valid_before_utc.isoformat().replace("+00:00", "Z"),
-        "ends_at": found.not_valid_after_utc.isoformat().replace("+00:00", "Z"),
+        "begins_at": certificate.not_valid_before_utc.isoformat().replace("+00:00", "Z"),
+        "ends_at": certificate.not_valid_after_utc.isoformat().replace("+00:00", "Z"),
         "days_left": round(left.total_seconds() / 86_400, 1),
-        "sha256": found.fingerprint(hashes.SHA256()).hex(),
+        "sha256": certificate.fingerprint(hashes.SHA256()).hex(),
     }

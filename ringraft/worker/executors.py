@@ -341,16 +341,16 @@ def declare(work_type: str, entry: Mapping[str, Any]) -> Executor:
             raise ExecutorError(f"{where}.entry_point {entry_point!r} is not of the form module:function")
         return replace(common, entry_point=entry_point)
     program, *rest = declaration.command
-    found = find_program(program, environment)
-    if found is None and os.sep in program and os.path.isfile(program):
+    path = find_program(program, environment)
+    if path is None and os.sep in program and os.path.isfile(program):
         raise ProgramMissing(
             f"{where}.command: {program!r} is not executable; chmod +x it or put its interpreter first, and restart"
         )
-    if found is None:
+    if path is None:
         raise ProgramMissing(
             f"{where}.command: there is no program {program!r}; install it or give its full path, and restart"
         )
-    return replace(common, command=(found, *rest))
+    return replace(common, command=(path, *rest))
 
 
 def _object(arguments: Mapping[str, Argument]) -> schema.Object:

@@ -48,13 +48,13 @@ FORMS = ({"required": [MODE], "maxProperties": 1}, {"required": [MEMBERSHIP], "m
 async def config(call: Call) -> Config:
     """Return this node's settings with their origins. Cluster-wide values in the Raft log override local ones."""
     settings = call.node.settings
-    found: dict[str, Setting] = {
+    rows: dict[str, Setting] = {
         f"{section}.{name}": {"value": value, "origin": settings.origin(f"{section}.{name}"), "changes": "restart"}
         for section, values in settings.to_public().items()
         for name, value in values.items()
     }
     for name in (MODE, MEMBERSHIP, *LIMIT_OF):
-        found[name]["changes"] = "cluster"
+        rows[name]["changes"] = "cluster"
     if call.node.replica is not None:
         machine = call.node.replica.machine
         logged: dict[str, Any] = {name: _mode(call, name) for name in (MODE, MEMBERSHIP) if _mode(call, name)}
@@ -62,8 +62,8 @@ async def config(call: Call) -> Config:
             logged |= {key: to_setting(machine.limits, key) for key in LIMIT_OF}
             logged |= {key: bool(logged[key]) for key in LIMIT_OF if _is_switch(key)}
         for name, value in logged.items():
-            found[name] |= {"value": value, "origin": "log"}
-    return {"node_id": call.service.node_id, "settings": found}
+            rows[name] |= {"value": value, "origin": "log"}
+    return {"node_id": call.service.node_id, "settings": rows}
 
 
 async def change_config(call: Call) -> ConfigChanged:

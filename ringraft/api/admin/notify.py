@@ -121,33 +121,33 @@ async def send_test(call: Call) -> Items[TestDelivery]:
     return {"items": await asyncio.gather(*(_test_one(call, one) for one in receivers))}
 
 
-async def _test_one(call: Call, one: ReceiverRecord) -> TestDelivery:
-    part = ("Test message from ringraft", TEST_TEXT.format(", ".join(one.topics)), link(_dashboard_url(call), ""))
-    error = await send_to(one, _seal(call), [part], "info", max(COMMIT_S, call.left_s() - 2 * COMMIT_S))
+async def _test_one(call: Call, receiver: ReceiverRecord) -> TestDelivery:
+    part = ("Test message from ringraft", TEST_TEXT.format(", ".join(receiver.topics)), link(_dashboard_url(call), ""))
+    error = await send_to(receiver, _seal(call), [part], "info", max(COMMIT_S, call.left_s() - 2 * COMMIT_S))
     with suppress(ProposalError):
-        op = RecordDelivery(one.receiver_id, one.born, error=error)
+        op = RecordDelivery(receiver.receiver_id, receiver.born, error=error)
         await call.node.replica.submit(Command(op), deadline_s=COMMIT_S)
-    return {"id": one.receiver_id, "ok": not error, "error": error or None}
+    return {"id": receiver.receiver_id, "ok": not error, "error": error or None}
 
 
 async def receivers(call: Call) -> Items[Receiver]:
     tables, seal, reveals = _tables(call), _seal(call), call.query_as(ReceiversQuery).reveal
     rows: list[Receiver] = []
-    for name, one in sorted(tables.receivers.items()):
-        address = seal.open(one.sealed)
+    for name, receiver in sorted(tables.receivers.items()):
+        address = seal.open(receiver.sealed)
         rows.append(
             {
                 "id": name,
                 "url": (address.url if reveals else address.masked) if address else None,
-                "topics": list(one.topics),
-                "waiting": len(waiting_for(tables, one)),
-                "dropped": one.missed,
-                "delivered_at": rfc3339(one.delivered_wall_ms),
-                "is_paused": one.is_paused,
-                "error": fault_of(one) or None,
-                "failing_since": rfc3339(one.failing_wall_ms),
-                "created_at": rfc3339(one.created_wall_ms),
-                "by": one.by,
+                "topics": list(receiver.topics),
+                "waiting": len(waiting_for(tables, receiver)),
+                "dropped": receiver.missed,
+                "delivered_at": rfc3339(receiver.delivered_wall_ms),
+                "is_paused": receiver.is_paused,
+                "error": fault_of(receiver) or None,
+                "failing_since": rfc3339(receiver.failing_wall_ms),
+                "created_at": rfc3339(receiver.created_wall_ms),
+                "by": receiver.by,
             }
         )
     return {"items": rows}

@@ -136,22 +136,22 @@ def _is_listed(one: TokenRecord, wall_ms: int) -> bool:
     return one.is_valid(wall_ms) if one.join_id else not one.is_revoked
 
 
-def _view(call: Call, one: TokenRecord) -> Token:
+def _view(call: Call, token: TokenRecord) -> Token:
     shown: Token = {
-        "token_id": one.token_id,
-        "role": cast(TokenRole, one.role),
-        "node_id": one.node_id or None,
-        "name": one.name or None,
-        "created_at": rfc3339(one.created_wall_ms),
-        "expires_at": rfc3339(one.expires_wall_ms),
-        "is_expired": one.is_expired(call.service.wall_ms()),
-        "by": one.by,
+        "token_id": token.token_id,
+        "role": cast(TokenRole, token.role),
+        "node_id": token.node_id or None,
+        "name": token.name or None,
+        "created_at": rfc3339(token.created_wall_ms),
+        "expires_at": rfc3339(token.expires_wall_ms),
+        "is_expired": token.is_expired(call.service.wall_ms()),
+        "by": token.by,
     }
-    if one.is_trusted:
+    if token.is_trusted:
         shown["trusted"] = True
-    if one.is_suspended:
+    if token.is_suspended:
         shown["is_suspended"] = True
-    return {**shown, "uses": one.uses_max, "used": one.used} if one.role == JOIN else shown
+    return {**shown, "uses": token.uses_max, "used": token.used} if token.role == JOIN else shown
 
 
 def routes() -> list[Route]:

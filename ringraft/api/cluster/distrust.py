@@ -62,17 +62,17 @@ async def change(call: Call) -> TrustChanged:
 
 async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> TrustChanged:
     name = op.node_id.lower()
-    known, machine = tables.distrusts.get(name), machine_of(tables, name)
+    ban, machine = tables.distrusts.get(name), machine_of(tables, name)
     is_distrust = isinstance(op, DistrustNode)
-    since_ms = op.since_wall_ms if isinstance(op, DistrustNode) else known.since_wall_ms if known else 0
+    since_ms = op.since_wall_ms if isinstance(op, DistrustNode) else ban.since_wall_ms if ban else 0
     own = Selection(node=name, since_wall_ms=since_ms)
     rows = [await _of_dataset(call, one, own, is_distrust=is_distrust) for _, one in sorted(tables.datasets.items())]
-    found = [row for row in rows if row is not None]
+    datasets = [row for row in rows if row is not None]
     models = await influence.models_of(tables, own) if is_distrust else []
-    node_id = known.node_id if known else original_id(tables, name)
+    node_id = ban.node_id if ban else original_id(tables, name)
     aside_ms = since_ms if is_distrust else set_aside(tables).get(name)
     results, games = (0, 0) if aside_ms is None else await _results_of(call, name, aside_ms)
-    has_traces = found or models or results or name in tables.indexes.leases or name in tables.outliers
+    has_traces = datasets or models or results or name in tables.indexes.leases or name in tables.outliers
     if node_id is None and machine is None and not has_traces:
         message = f"no node {op.node_id} is known, and no dataset has its games; `ringraft node list` shows the nodes"
         raise Problem("not_found", message)
@@ -83,13 +83,13 @@ async def _effect(call: Call, tables: Tables, op: DistrustNode | TrustNode) -> T
         "status": "distrusted" if is_distrust else "trusted",
         "node_id": node_id or op.node_id,
         "dry_run": True,
-        "was_distrusted": known is not None,
+        "was_distrusted": ban is not None,
         "was_outlier": is_outlier(tables, name),
         "rated": {"results": results, "games": games},
         "since": rfc3339(since_ms or None),
         "released": len(tables.indexes.leases.get(name, {}).keys() - follow_ups) if is_distrust else 0,
         "cancelled": len(follow_ups),
-        "datasets": found if is_distrust or known else [],
+        "datasets": datasets if is_distrust or ban else [],
         "models": models,
         "machine": {"pool": machine.pool, "host": machine.host or None} if machine and is_distrust else None,
         "join_token": None if join is None or has_ended(join, tables.wall_ms) else join.token_id,

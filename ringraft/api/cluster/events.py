@@ -69,19 +69,19 @@ async def _stream(call: Call) -> web.StreamResponse:
     try:
         written_s = loop.time()
         while not service.stopping.is_set() and not call.is_revoked():
-            found = ring.since(seq, PAGE_MAX)
-            if found.lost:
-                lost = json.dumps({"after": seq, "next": found.events[0].seq if found.events else found.next})
+            page = ring.since(seq, PAGE_MAX)
+            if page.lost:
+                lost = json.dumps({"after": seq, "next": page.events[0].seq if page.events else page.next})
                 await response.write(f"event: lost\ndata: {lost}\n\n".encode())
-            seq = found.next
-            if wanted := _wanted(call, found):
+            seq = page.next
+            if wanted := _wanted(call, page):
                 written_s = loop.time()
                 await response.write(b"".join(_as_sse(call, event) for event in wanted))
             elif loop.time() - written_s >= KEEPALIVE_S:
                 # Also sent while all events are filtered out, because clients treat a silent stream as dead.
                 written_s = loop.time()
                 await response.write(b": still here\n\n")
-            if not found.events:
+            if not page.events:
                 await ring.wait(seq, POLL_S)
     finally:
         service.event_readers -= 1

@@ -103,9 +103,9 @@ def _voter_check(status: Status, refusal: Rejected | None) -> Check:
 
 async def health(call: Call) -> Reply:
     """The health check for load balancers. It returns 503 only while the node is shutting down."""
-    found = checks(call.service)
-    is_unavailable = not found[0][1]
-    is_healthy = all(ok for _, ok, _ in found)
+    results = checks(call.service)
+    is_unavailable = not results[0][1]
+    is_healthy = all(ok for _, ok, _ in results)
     resources = call.node.resources()
     body: Health = {
         "status": "unavailable" if is_unavailable else "ok" if is_healthy else "degraded",
@@ -114,7 +114,7 @@ async def health(call: Call) -> Reply:
         "at": rfc3339(round(time.time() * 1000)),
         "uptime_s": round(time.monotonic() - call.service.started_s, 3),
         "version": ringraft.__version__,
-        "checks": [{"name": name, "ok": ok, "detail": detail} for name, ok, detail in found],
+        "checks": [{"name": name, "ok": ok, "detail": detail} for name, ok, detail in results],
         "cpu_percent": resources["cpu_percent"],
         "memory_percent": resources["memory_percent"],
         "disk_percent": resources["disk_percent"],
@@ -262,13 +262,13 @@ def voters(call: Call) -> list[parts.VoterStatus]:
     """One row per configured voter, including this node."""
     service = call.service
     status = service.status()
-    known = {voter.node_id: voter for voter in status.voters}
+    by_id = {voter.node_id: voter for voter in status.voters}
     members = call.node.membership.members()
     rows: list[parts.VoterStatus] = []
     # A joining node is not a voter yet.
     own = {service.node_id} if status.standing == "member" else set()
-    for node_id in sorted({*known, *own}):
-        voter, member, is_own = known.get(node_id), members.get(node_id), node_id == service.node_id
+    for node_id in sorted({*by_id, *own}):
+        voter, member, is_own = by_id.get(node_id), members.get(node_id), node_id == service.node_id
         applied, reached = _progress(status, voter, member, node_id)
         role = shown_role(call).value if is_own else "leader" if node_id == status.acting_leader_id else "follower"
         rows.append(

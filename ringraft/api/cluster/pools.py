@@ -100,18 +100,18 @@ async def offers(call: Call) -> Offers:
     try:
         async with asyncio.timeout(0.9 * call.left_s()):
             provider = duty.provider_of(pool.spec)
-            found = await provider.offers(Search(OFFERS_SHOWN))
+            usable = await provider.offers(Search(OFFERS_SHOWN))
     except ProviderError as error:
         raise Problem("conflict", duty.text_of(error)) from None
     except TimeoutError:
         raise Problem("conflict", f"{order.site} did not answer in time; try again with a longer timeout") from None
     warnings = [*document.warnings(call.body), *await _obstacles(call, order, provider)]
-    found = [one for one in found if one.host not in pool.avoid_hosts]
-    cheap = [one for one in found if limit is None or micros(one.price_per_hour) <= limit]
+    usable = [one for one in usable if one.host not in pool.avoid_hosts]
+    cheap = [one for one in usable if limit is None or micros(one.price_per_hour) <= limit]
     why = None
     if not cheap:
-        why = growth.too_expensive(pool.spec.price_max_per_hour or 0, found[0]) if found else growth.no_offer(pool)
-    rows = [asdict(one) | {"is_within_limit": index < len(cheap)} for index, one in enumerate(found[:OFFERS_SHOWN])]
+        why = growth.too_expensive(pool.spec.price_max_per_hour or 0, usable[0]) if usable else growth.no_offer(pool)
+    rows = [asdict(one) | {"is_within_limit": index < len(cheap)} for index, one in enumerate(usable[:OFFERS_SHOWN])]
     return {
         "items": cast(list[Offer], rows),
         "within_limit": len(cheap),
@@ -123,19 +123,19 @@ async def offers(call: Call) -> Offers:
 async def _obstacles(call: Call, order: PoolOrder, provider: Provider) -> list[str]:
     """What would keep a pool from working, as far as that can be known without renting."""
     pool = pool_of(order)
-    found = [why] if (why := _duty(call).unreachable(pool.spec.provider)) else []
+    obstacles = [why] if (why := _duty(call).unreachable(pool.spec.provider)) else []
     if pool.spec.provider in PAID and not pool.spec.cuda and not is_other_vendor(pool.spec.gpu):
-        found.append("the image's name has no CUDA version, so a host's driver may be too old for it; set cuda")
+        obstacles.append("the image's name has no CUDA version, so a host's driver may be too old for it; set cuda")
     if pool.spec.provider == KUBERNETES:
-        found += index_warnings(pool.spec.image, python_version())
+        obstacles += index_warnings(pool.spec.image, python_version())
     with suppress(TimeoutError):
         async with asyncio.timeout(0.9 * call.left_s()):
             accesses = await _accesses(call, order)
-            found += [f"on voter {name}: {one.fault}" for name, one in accesses.items() if one.fault]
+            obstacles += [f"on voter {name}: {one.fault}" for name, one in accesses.items() if one.fault]
             with suppress(ProviderError):
-                found += status.credit_warnings(order, await provider.credit())
-            return found
-    return [*found, "the time ran out before every voter's access and the credit were checked; try again"]
+                obstacles += status.credit_warnings(order, await provider.credit())
+            return obstacles
+    return [*obstacles, "the time ran out before every voter's access and the credit were checked; try again"]
 
 
 async def access(call: Call) -> Items[PoolAccess]:
@@ -153,16 +153,16 @@ async def _accesses(call: Call, order: PoolOrder) -> dict[str, _Access]:
     own = call.service.node_id
     others = [name for name in call.node.voter_addresses() if name != own and call.principal.role is not Role.PEER]
     checks = [_own_access(call, order), *(_access_of(call, name, order) for name in others)]
-    found = dict(sorted(zip([own, *others], await asyncio.gather(*checks), strict=True)))
+    accesses = dict(sorted(zip([own, *others], await asyncio.gather(*checks), strict=True)))
     # A voter with a fault may be the one with the wrong account.
-    first = next((name for name, one in found.items() if one.account and not one.fault), "")
-    for name, one in found.items():
-        if one.account and not one.fault and one.account != found[first].account:
+    first = next((name for name, one in accesses.items() if one.account and not one.fault), "")
+    for name, one in accesses.items():
+        if one.account and not one.fault and one.account != accesses[first].account:
             fault = (
                 f"it reaches another account than voter {first}, and as leader could not give back that one's machines"
             )
-            found[name] = one._replace(fault=f"{fault}; give all voters the same access to {order.site}")
-    return found
+            accesses[name] = one._replace(fault=f"{fault}; give all voters the same access to {order.site}")
+    return accesses
 
 
 async def _own_access(call: Call, order: PoolOrder) -> _Access:

@@ -64,27 +64,27 @@ def of_work(service: Service, tables: Tables) -> Iterator[Problem]:
 
 
 def of_nodes(service: Service, tables: Tables) -> Iterator[Problem]:
-    found = [Machine(one, None, 0) for _, one in sorted(service.node.membership.members().items())]
+    machines = [Machine(one, None, 0) for _, one in sorted(service.node.membership.members().items())]
     unlinked = {one.node_id for one in service.status().voters if not one.connected} - {service.node_id}
     failed = service.overload.failed_checks()
     for name, detail in failed.items():
         yield from nodes.overload(service.node_id, name, detail)
     # An overloaded leader may itself be why a link is down, so then only the failure detector counts.
-    yield from nodes.voters_down(tables, found, () if "load" in failed else unlinked, service.node.settings.notify)
+    yield from nodes.voters_down(tables, machines, () if "load" in failed else unlinked, service.node.settings.notify)
     yield from nodes.stepped_clock(service.node_id, STEADY.ignored_s())
     faults = (
-        *nodes.unhealthy_workers(found),
-        *nodes.withdrawn_gpus(found),
-        *nodes.full_disks(found),
-        *nodes.workers_out_of_service(tables, found),
+        *nodes.unhealthy_workers(machines),
+        *nodes.withdrawn_gpus(machines),
+        *nodes.full_disks(machines),
+        *nodes.workers_out_of_service(tables, machines),
     )
     yield from nodes.once_per_pool(tables, faults, service.node.settings.notify)
-    yield from nodes.workers_down(tables, found)
-    yield from nodes.unenforced_limits(found)
+    yield from nodes.workers_down(tables, machines)
+    yield from nodes.unenforced_limits(machines)
     yield from nodes.unsupported_workers(tables)
-    yield from nodes.late_workers(tables, found)
-    yield from nodes.drained_nodes(tables, found)
-    yield from nodes.distrusted_nodes(tables, found)
+    yield from nodes.late_workers(tables, machines)
+    yield from nodes.drained_nodes(tables, machines)
+    yield from nodes.distrusted_nodes(tables, machines)
 
 
 def of_files(service: Service, tables: Tables) -> Iterator[Problem]:

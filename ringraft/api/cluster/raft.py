@@ -173,16 +173,16 @@ async def _make_snapshot(consensus: Any) -> SnapshotInfo:
 
 
 async def _snapshot_once(call: Call) -> SnapshotInfo:
-    known = call.service.snapshots
+    tasks = call.service.snapshots
     name = (call.principal.name, call.key or "")
-    task = known.get(name) if call.key is not None else None
+    task = tasks.get(name) if call.key is not None else None
     if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
         task = asyncio.get_running_loop().create_task(_make_snapshot(call.node.consensus))
         if call.key is None:
             return await task
-        known[name] = task
-        while len(known) > SNAPSHOT_KEYS_MAX:
-            del known[next(iter(known))]
+        tasks[name] = task
+        while len(tasks) > SNAPSHOT_KEYS_MAX:
+            del tasks[next(iter(tasks))]
     # A retry waits for the same snapshot, even if the first request has timed out.
     return await asyncio.shield(task)
 

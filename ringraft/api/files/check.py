@@ -74,25 +74,25 @@ class FileCheck:
             asked = {name for name, is_up in voters.items() if is_up and is_thorough}
 
             def is_cleared(sha256: str) -> bool:
-                found = catalog.holders(sha256)
-                return (found is not None and not found[1] <= asked) or self._is_stored(sha256)
+                missing = catalog.holders(sha256)
+                return (missing is not None and not missing[1] <= asked) or self._is_stored(sha256)
 
             try:
                 if is_thorough and replicator.objects is not None:
                     await replicator.objects.relist()
                 await node.replica.read_barrier(deadline_s=BARRIER_S)
                 owned = OwnedFiles(node.archive, node.settings.data)
-                found = await find_missing(lambda: node.replica.machine.tables, owned, voters, is_cleared, self._ask)
+                missing = await find_missing(lambda: node.replica.machine.tables, owned, voters, is_cleared, self._ask)
                 if is_thorough:
-                    found = replace(found, games_gone=len(await self._games_gone(voters) - found.files))
+                    missing = replace(missing, games_gone=len(await self._games_gone(voters) - missing.files))
             except (Undecided, ProposalError, StoreFault, ArchiveBusy) as fault:
                 log.info("cannot check the files now action=check_waits fault=%s", fault)
                 return Undecided(str(fault) or type(fault).__name__)
-            if found.files - replicator.missing.files:
+            if missing.files - replicator.missing.files:
                 message = "no node has some files action=files_missing count=%d first=%r"
-                log.error(message, len(found.files), found.references[0].by)
-            replicator.missing, replicator.checked_catalog_id = found, catalog.catalog_id
-            return found
+                log.error(message, len(missing.files), missing.references[0].by)
+            replicator.missing, replicator.checked_catalog_id = missing, catalog.catalog_id
+            return missing
 
     async def _games_gone(self, voters: Mapping[str, bool]) -> set[str]:
         """The files that datasets list, and that no node has. Raises Undecided."""

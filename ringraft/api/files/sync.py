@@ -103,17 +103,22 @@ async def execute(call: Call) -> SyncPlan:
 
 async def status(call: Call) -> SyncStatus:
     """Return the replication status, with the problems that this route had before there was ``/problems``."""
-    found, rows = leader_replicator(call).status(), []
-    for one in problems_for(call):
-        row: FileProblem = {"code": one.kind, "is_urgent": one.severity is ERROR, "detail": one.cause, "fix": one.fix}
-        if one.kind.startswith("pool_"):
-            row["pool"] = one.subject
-        elif one.kind in VOTER_KINDS:
-            row["voter"] = one.subject
-        elif one.kind not in FILE_KINDS:
+    summary, rows = leader_replicator(call).status(), []
+    for fault in problems_for(call):
+        row: FileProblem = {
+            "code": fault.kind,
+            "is_urgent": fault.severity is ERROR,
+            "detail": fault.cause,
+            "fix": fault.fix,
+        }
+        if fault.kind.startswith("pool_"):
+            row["pool"] = fault.subject
+        elif fault.kind in VOTER_KINDS:
+            row["voter"] = fault.subject
+        elif fault.kind not in FILE_KINDS:
             continue
         rows.append(row)
-    return {**found, "problems": rows}
+    return {**summary, "problems": rows}
 
 
 def routes() -> list[Route]:

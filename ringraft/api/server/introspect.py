@@ -47,13 +47,13 @@ class Introspector:
             raise Problem("rate_limited", f"{LOOKUPS_MAX} credential lookups are already in progress; retry later")
         self._lookups += 1
         try:
-            found = await self._ask(authorization)
+            principal = await self._ask(authorization)
         finally:
             self._lookups -= 1
         if len(self._cache) >= CACHE_MAX:
             del self._cache[next(iter(self._cache))]
-        self._cache[digest] = (now_s + CACHE_S, found)
-        return found
+        self._cache[digest] = (now_s + CACHE_S, principal)
+        return principal
 
     async def _ask(self, authorization: str) -> Principal | None:
         urls = {strip_scheme(url): url for url in self._node.cluster_addresses}

@@ -274,14 +274,14 @@ def _shared_bodies(paths: Doc) -> dict[str, str]:
 
 def _shared_schemas(part: Any) -> dict[str, str]:
     """Find the schemas of the ``SHARED_MEMBERS`` fields in ``part``. Returns their JSON text by component name."""
-    found: dict[str, str] = {}
+    schemas: dict[str, str] = {}
     if isinstance(part, dict):
         for member, name in SHARED_MEMBERS.items():
             if isinstance(schema := part.get(member), dict) and "properties" in schema:
-                found.setdefault(name, _plain(schema)[0])
+                schemas.setdefault(name, _plain(schema)[0])
     for each in part.values() if isinstance(part, dict) else part if isinstance(part, list) else ():
-        found = _shared_schemas(each) | found
-    return found
+        schemas = _shared_schemas(each) | schemas
+    return schemas
 
 
 def _with_refs(part: Any, names: dict[str, str]) -> Any:
@@ -364,13 +364,13 @@ def _query_parameter(name: str, known: Field) -> Doc:
     return _parameter(name, known, "query") if key is None else {"$ref": f"#/components/parameters/{key}"}
 
 
-def _parameter(name: str, known: Field, place: str) -> Doc:
-    out: Doc = {"name": name, "in": place, "schema": known.type.json_schema()}
-    if known.required or place == "path":
+def _parameter(name: str, field: Field, place: str) -> Doc:
+    out: Doc = {"name": name, "in": place, "schema": field.type.json_schema()}
+    if field.required or place == "path":
         out["required"] = True
-    if known.doc:
-        out["description"] = known.doc
-    if isinstance(known.type, Array):
+    if field.doc:
+        out["description"] = field.doc
+    if isinstance(field.type, Array):
         out |= {"style": "form", "explode": False}
     return out
 

@@ -159,13 +159,13 @@ async def _page(call: Call, query: DatasetItemsQuery) -> DatasetItems:
         if count >= PAGES_MAX:
             return {"items": rows, "next": page.before.items, "trainer": trainer}
         flags = rules.of_page(page, datasets.totals_after(tables, page)).numbers if rules else b""
-        for number, one in enumerate(items_of(page) if query.excluded or not flags or 0 in flags else ()):
+        for number, played in enumerate(items_of(page) if query.excluded or not flags or 0 in flags else ()):
             position, is_excluded = page.before.items + number, bool(flags and flags[number])
             if first <= position < end and (query.excluded or not is_excluded):
                 if max(files, len(rows)) >= PAGE_FILES:
                     return {"items": rows, "next": position, "trainer": trainer}
-                rows.append(_item_view(position, one, is_excluded=is_excluded))
-                files += len(one.files)
+                rows.append(_item_view(position, played, is_excluded=is_excluded))
+                files += len(played.files)
     following = older[-1].before.items + len(rows_of(older[-1])) if older else end
     return {"items": rows, "next": following if following < end else None, "trainer": trainer}
 
@@ -186,13 +186,13 @@ def _training_that_reads(tables: Tables, key: str, query: DatasetItemsQuery) -> 
     return None
 
 
-def _item_view(position: int, one: Played, *, is_excluded: bool) -> PlayedItem:
-    origin = one.origin
+def _item_view(position: int, played: Played, *, is_excluded: bool) -> PlayedItem:
+    origin = played.origin
     view: PlayedItem = {
-        "games": one.games,
-        "rows": one.rows,
-        "time_ms": one.wall_ms,
-        "files": [{"sha256": sha256.hex(), "bytes": size} for sha256, size in one.files],
+        "games": played.games,
+        "rows": played.rows,
+        "time_ms": played.wall_ms,
+        "files": [{"sha256": sha256.hex(), "bytes": size} for sha256, size in played.files],
         "work_id": origin.work_id or None,
         "node": origin.node or None,
         "model": origin.model.hex() or None,

@@ -136,13 +136,13 @@ async def leaderboard(call: Call) -> Leaderboard:
                 if ratings.uneven_score is not None:
                     warnings.append(f"{each} has uneven matches. {uneven_text(ratings.uneven_score)}")
                 hidden = await results.hidden_models(call.node.replica.machine.tables, each)
-                found = with_ranks([row for row in ratings.rows if model_of(row.model)[0] not in hidden])
+                ranking = with_ranks([row for row in ratings.rows if model_of(row.model)[0] not in hidden])
                 if experiment:
                     own = {None, *(await line_of(call, RunKey.join(each, experiment))).generations}
-                    found = [(rank, one) for rank, one in found if model_of(one.model)[0] in own]
-                ranked = [rating_view(rank, one, ratings.first_seen) for rank, one in found[first:last]]
+                    ranking = [(rank, one) for rank, one in ranking if model_of(one.model)[0] in own]
+                ranked = [rating_view(rank, one, ratings.first_seen) for rank, one in ranking[first:last]]
                 rows += await _with_origins(call, each, experiment, ranked)
-                if len(found) > last:
+                if len(ranking) > last:
                     next_cursor = f"{each}~{last}"
                     break
     except TimeoutError:
@@ -169,13 +169,13 @@ async def history(call: Call) -> Page[RatedResult]:
     models = (await line_of(call, RunKey.join(config, experiment))).generations if config and experiment else None
     is_wanted = await _listed_results(call, config, models)
     try:
-        found, cursor = await results_of(call).history(config, query.cursor, query.limit, is_wanted)
+        results, cursor = await results_of(call).history(config, query.cursor, query.limit, is_wanted)
     except BadCursor:
         raise _bad_cursor() from None
     tables = call.node.replica.machine.tables
     aside = set_aside(tables)
-    excluded = {variant: ResultFilter(excluded_results(tables, variant)) for variant in {one.config for one in found}}
-    rows = [result_view(one, aside, excluded[one.config]) for one in found]
+    excluded = {variant: ResultFilter(excluded_results(tables, variant)) for variant in {one.config for one in results}}
+    rows = [result_view(one, aside, excluded[one.config]) for one in results]
     names = {variant: names_of(tables, variant) for variant in excluded}
     for row in rows:
         row["names"] = [agent_names.name_of(names[row["config"]], agent) for agent in row["agents"]]

@@ -131,25 +131,25 @@ async def _still_excluding(
     """The selected items that ``rules`` exclude, and the rules that cover the first of them in each page."""
     tables = call.node.replica.machine.tables
     chosen, after_all = Filter([selection]), filter_with(tables, rules)
-    found, causes = Totals(), set[int]()
+    totals, causes = Totals(), set[int]()
     async for page, after in listed_pages(tables, dataset):
         own = chosen.of_page(page, after).numbers
         flags = after_all.of_page(page, after).numbers if own else b""
         pairs = zip(enumerate(items_of(page), page.before.items), own, flags, strict=True) if flags else ()
         both = [one for one, is_chosen, is_excluded in pairs if is_chosen and is_excluded]
         for _, one in both:
-            found = found.plus(one)
+            totals = totals.plus(one)
         if both:
             causes |= {place for place, one in enumerate(after_all.selections) if exclusions.matches(one, *both[0])}
     others = after_all.selections
     (selected, excluded, either), _ = await older_games.count(call, dataset, [selection], others, [selection, *others])
     if (older := selected.joined(excluded).since(either)).items:
-        found = found.joined(older)
+        totals = totals.joined(older)
         for volume in volumes_of(tables, dataset):
             if concerning(volume, [selection]):
                 causes.update(map(others.index, concerning(volume, others)))
             await asyncio.sleep(0)
-    return found, [one for place, one in enumerate(rules_view(tables, rules)) if place in causes]
+    return totals, [one for place, one in enumerate(rules_view(tables, rules)) if place in causes]
 
 
 async def change(call: Call) -> shown.ExclusionChanged:

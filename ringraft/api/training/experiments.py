@@ -27,9 +27,9 @@ async def compare(call: Call) -> Experiments:
     await call.node.replica.wait_archived()
     tables, query = call.node.replica.machine.tables, call.query_as(ExperimentsQuery)
     variant = variants.variant_of_runs(tables, query.config, query.names, variants.Use.READ)
-    known = keys_of(tables, variant)
-    named = [key for name in query.names for key in _keys_of_name(tables, variant, name, known)]
-    keys = sorted(list(dict.fromkeys(named or _recent(known)))[:RUNS_COMPARED_MAX])
+    all_keys = keys_of(tables, variant)
+    named = [key for name in query.names for key in _keys_of_name(tables, variant, name, all_keys)]
+    keys = sorted(list(dict.fromkeys(named or _recent(all_keys)))[:RUNS_COMPARED_MAX])
     lines = await lines_of(call.node, variant, keys)
     runs = []
     for key, line in zip(keys, lines, strict=True):
@@ -56,7 +56,7 @@ async def compare(call: Call) -> Experiments:
         "losses": loss_names,
         "loss_curves": loss_curves,
         "differences": comparison.differences(rows),
-        "others": [name_of(key) for key in known if key not in keys],
+        "others": [name_of(key) for key in all_keys if key not in keys],
         "matches": newest_matches,
     }
 

@@ -53,14 +53,14 @@ async def resolve(
     # Names in ``{files_dir}`` are numbered anew for each window, so the newest use of it is the one meant.
     if known := (suspects + excluded if is_including else suspects):
         return known[-1], name
-    found = await _by_prefix(name, pages) if PREFIX.fullmatch(name) else []
-    is_hash, searched = bool(found), 0
-    if not found:
-        found, searched = await _by_name(call, dataset, name)
-    if len(found := found or excluded[-1:]) == 1:
-        return found[0], "" if is_hash else name
-    if found:
-        some = ", ".join(one.hex() for one in found[:SHOWN])
+    matches = await _by_prefix(name, pages) if PREFIX.fullmatch(name) else []
+    is_hash, searched = bool(matches), 0
+    if not matches:
+        matches, searched = await _by_name(call, dataset, name)
+    if len(matches := matches or excluded[-1:]) == 1:
+        return matches[0], "" if is_hash else name
+    if matches:
+        some = ", ".join(one.hex() for one in matches[:SHOWN])
         raise Problem("conflict", f"several files of {dataset.key} match {name!r}, such as {some}: {FIX}")
     raise Problem("not_found", f"none of the newest {searched:,} files of {dataset.key} is named {name!r}: {FIX}")
 
@@ -78,14 +78,14 @@ async def _by_name(call: Call, dataset: DatasetRecord, name: str) -> tuple[list[
     """The first files with this name, newest first, and the number of files that there was time for."""
     items = datasets.newest_first(call.node.replica.machine.tables, dataset)
     files = islice((sha256 for one in items for sha256, _ in reversed(one.files)), NAMES_MAX)
-    found, searched = dict[bytes, None](), 0
+    hashes, searched = dict[bytes, None](), 0
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(call.left_s() * SEARCH_SHARE):
-            while len(found) < 2 and (some := list(islice(files, AT_ONCE))):
+            while len(hashes) < 2 and (some := list(islice(files, AT_ONCE))):
                 names = await read_names(call, [sha256.hex() for sha256 in some])
-                found |= {sha256: None for sha256, own in zip(some, names, strict=True) if own and own.text == name}
+                hashes |= {sha256: None for sha256, own in zip(some, names, strict=True) if own and own.text == name}
                 searched += len(some)
-    return [*found], searched
+    return [*hashes], searched
 
 
 async def read_names(call: Call, hashes: list[str]) -> list[FileName | None]:

@@ -30,14 +30,14 @@ def fork_of(call: Call, key: str, config: Mapping[str, Any]) -> tuple[Fork, str]
 async def commit_fork(call: Call, op: Fork) -> None:
     """Fork, with the games of the generation's window also if they are sealed. Raises what ``commit`` raises."""
     tables = call.node.replica.machine.tables
-    found, source = tables.generations.get((op.parent, op.generation)), games_of(tables, op.parent)
+    generation, source = tables.generations.get((op.parent, op.generation)), games_of(tables, op.parent)
     copies_games = not op.games_from and RunKey.of(op.key).variant == RunKey.of(op.parent).variant
-    if found is not None and copies_games:
-        span = span_of(found)
+    if generation is not None and copies_games:
+        span = span_of(generation)
         if span is None:
-            await open_volumes(call, source, found.position - 1, found.position)
+            await open_volumes(call, source, generation.position - 1, generation.position)
         elif span.born == source.born:
-            await open_volumes(call, source, span.start.items, found.position)
+            await open_volumes(call, source, span.start.items, generation.position)
     await commit(call, Command(op))
 
 

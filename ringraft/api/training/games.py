@@ -386,7 +386,7 @@ async def restore(call: Call) -> GameRestored:
 
 async def versions(call: Call) -> Items[GameVersion]:
     """The current and the kept versions of a game, newest first. A built-in game has none."""
-    tables, found = call.node.replica.machine.tables, await game(call)
+    tables, current = call.node.replica.machine.tables, await game(call)
     rows: list[GameVersion] = [
         {
             "version": one.version,
@@ -394,9 +394,9 @@ async def versions(call: Call) -> Items[GameVersion]:
             "added_at": rfc3339(one.added_wall_ms),
             "added_by": one.by,
             "git": git_view(one.git) if one.git else None,
-            "is_current": one.version == found["version"],
+            "is_current": one.version == current["version"],
         }
-        for one in sorted(versions_of(tables, found["name"]), key=lambda one: -one.version)
+        for one in sorted(versions_of(tables, current["name"]), key=lambda one: -one.version)
     ]
     return {"items": rows}
 
@@ -423,23 +423,23 @@ async def game(call: Call) -> Game:
     return _view(tables, found if record is None else catalog.registered(record))
 
 
-def _view(tables: Tables, known: Description) -> Game:
-    record = tables.games.get(known.name)
-    all_variants = [known.variant(GameConfig.fields(num_players=players)) for players in known.players]
-    if known.boards:
-        all_variants = _variants(known.name, known.boards, known.players)
+def _view(tables: Tables, game: Description) -> Game:
+    record = tables.games.get(game.name)
+    all_variants = [game.variant(GameConfig.fields(num_players=players)) for players in game.players]
+    if game.boards:
+        all_variants = _variants(game.name, game.boards, game.players)
     return {
-        "name": known.name,
-        "source": known.source,
-        "players": list(known.players),
-        "seats": known.seats or None,
-        "stages": list(known.stages),
-        "agents": list(known.agents),
-        "params": dict(known.params),
-        "boards": {name: dict(values) for name, values in known.boards.items()},
+        "name": game.name,
+        "source": game.source,
+        "players": list(game.players),
+        "seats": game.seats or None,
+        "stages": list(game.stages),
+        "agents": list(game.agents),
+        "params": dict(game.params),
+        "boards": {name: dict(values) for name, values in game.boards.items()},
         "variants": all_variants,
-        "gate": known.gate,
-        "trainer_plays": known.trainer_plays,
+        "gate": game.gate,
+        "trainer_plays": game.trainer_plays,
         "version": record.version if record else None,
         "bundle": record.bundle.hex() if record else None,
         "added_at": rfc3339(record.added_wall_ms) if record else None,

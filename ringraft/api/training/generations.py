@@ -167,9 +167,9 @@ def _gate_warnings(tables: Tables, target: GenerationRecord, best: GenerationRec
         is_known = one.model in were_best or not one.work_id
         return "" if is_known else f"the gate rejected generation {one.number}, or has not decided on it"
 
-    found = []
+    warnings = []
     if best is not target and (why := fault(target)):
-        found.append(f"{why}; the training goes on from it, and generation {best.number} is the best model")
+        warnings.append(f"{why}; the training goes on from it, and generation {best.number} is the best model")
     if why := fault(best):
         why += ", but this rollback makes it the best model"
         ancestry = generations.ancestry_of(tables, key)
@@ -177,8 +177,8 @@ def _gate_warnings(tables: Tables, target: GenerationRecord, best: GenerationRec
         line = (one for one in reversed(generations.numbers(tables, key)) if not generations.is_within(abandoned, one))
         if passed := next((one for one in line if not fault(tables.generations[key, one])), None):
             why += f"; {rollback_line(key, f'{target.number} --best {passed}')} takes the last one that passed"
-        found.append(why)
-    return found
+        warnings.append(why)
+    return warnings
 
 
 def check_files(call: Call, target: GenerationRecord) -> list[str]:

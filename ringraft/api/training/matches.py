@@ -75,14 +75,14 @@ class Matches(plans.Plans):
             raise Problem("conflict", f"{keys[0]} and {keys[1]} have the same best model; wait for a promotion")
         first, second = map(params_of, configs)
         params = {name: value for name, value in first.items() if second.get(name) == value or not configs[1]}
-        known, games, players = configs[1] | configs[0], asked.num_games, players_of(variant)
+        given, games, players = configs[1] | configs[0], asked.num_games, players_of(variant)
         game = game_of_variant(tables, variant)
         declared = {} if game is None else as_played(game.declaration).item_games
         item_games = declared.get("match", GAMES_PER_ITEM)
         return {
-            **PlanConfig.fields(board_type=known.get("board_type", RunKey.of(variant).board_type), num_players=players),
+            **PlanConfig.fields(board_type=given.get("board_type", RunKey.of(variant).board_type), num_players=players),
             **(PlanConfig.fields(params=played) if (played := params if configs[0] else second) else {}),
-            **{name: known[name] for name in NEEDS if name in known},
+            **{name: given[name] for name in NEEDS if name in given},
             **PlanConfig.fields(candidate=agents[0], opponents=[agents[1]], num_games=games),
             "games_per_round": games,
             "games_per_item": players * -(-max(item_games, -(-games // STEPS_MAX)) // players),

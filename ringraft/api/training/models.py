@@ -83,14 +83,14 @@ async def model(call: Call) -> Models:
     """Return the models of one variant."""
     tables = call.node.replica.machine.tables
     name, shared = variants.used_key(tables, call.params["config"], variants.Use.READ), _experiments(tables)
-    found = tables.configs.get(name) or ConfigRecord(name)
-    earlier: list[EarlierModel] = [{"number": number, "model": each.hex()} for number, each in found.earlier]
+    record = tables.configs.get(name) or ConfigRecord(name)
+    earlier: list[EarlierModel] = [{"number": number, "model": each.hex()} for number, each in record.earlier]
     dataset = tables.datasets.get(name)
     games = games_of(tables, name)
-    files = newest_files(tables, games, default_size(tables)) if dataset else [file.hex() for file in found.files]
+    files = newest_files(tables, games, default_size(tables)) if dataset else [file.hex() for file in record.files]
     trained = tables.lineages[name].models if name in tables.lineages else ()
     return {
-        **_row(call, found, has_experiments=name in shared),
+        **_row(call, record, has_experiments=name in shared),
         "has_dataset": dataset is not None,
         "files": files,
         "earlier": earlier,

@@ -93,19 +93,19 @@ async def count(
 
     A file or an item is looked for only in the volume where its selection begins.
     """
-    found, uncounted = [Totals()] * len(sets), Totals()
+    totals, uncounted = [Totals()] * len(sets), Totals()
     until_s = time.monotonic() + (TIME_SHARE * call.left_s() if wait_s is None else wait_s)
     turn_s = time.perf_counter() + SLICE_S
     for volume in volumes.volumes_of(call.node.replica.machine.tables, dataset) if any(sets) else ():
         own = [await _count_in(call, volume, selections, until_s) for selections in sets]
         if len(known := [one for one in own if one is not None]) == len(sets):
-            found = [before.joined(more) for before, more in zip(found, known, strict=True)]
+            totals = [before.joined(more) for before, more in zip(totals, known, strict=True)]
         else:
             uncounted = uncounted.joined(volumes.totals_of(volume))
         if time.perf_counter() >= turn_s:
             await yield_to_others()
             turn_s = time.perf_counter() + SLICE_S
-    return found, uncounted
+    return totals, uncounted
 
 
 async def _count_in(call: Call, volume: VolumeRecord, selections: Sequence[Selection], until_s: float) -> Totals | None:
@@ -127,12 +127,12 @@ async def _count_in(call: Call, volume: VolumeRecord, selections: Sequence[Selec
 
 
 async def _read_and_count(files: VolumeFiles, volume: VolumeRecord, selections: Sequence[Selection]) -> Totals | None:
-    found, rules = Totals(), Filter(selections)
+    totals, rules = Totals(), Filter(selections)
     try:
         for page in await files.read(volume):
-            found = found.joined(rules.of_page(page, None).totals)
+            totals = totals.joined(rules.of_page(page, None).totals)
             await asyncio.sleep(0)
     except VolumeFault as fault:
         log.warning("%s action=volume_unread", fault)
         return None
-    return found
+    return totals

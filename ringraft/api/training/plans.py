@@ -314,21 +314,21 @@ class Plans:
 
     async def _by_start_of_id(self, call: Call, given: str) -> Step:
         """The first step of the one recent plan whose id begins so, with or without its first word. Raises Problem."""
-        found: dict[str, Step] = {}
+        by_id: dict[str, Step] = {}
         word, _, digits = given.lower().rpartition("-")
         if PREFIX_DIGITS_MIN <= len(digits) < ID_DIGITS:
             start, unstarted = f"{word or self._kind.name}-{digits}", self._unstarted(call)
             await call.node.replica.wait_archived()
             started, _ = await call.node.archive.plans(self._kind.name, cursor=None, limit=LIST_MAX, prefix=start)
             steps = [step for step in (*started, *unstarted) if self._is_own(step)]
-            found = {step["work_id"]: step for step in steps if step["work_id"].startswith(start)}
-        if len(found) > 1:
-            ids = ", ".join(sorted(found)[:IDS_SHOWN])
-            raise Problem("not_found", f"{given} stands for {len(found)} ids; give a whole id: {ids}")
-        if not found:
+            by_id = {step["work_id"]: step for step in steps if step["work_id"].startswith(start)}
+        if len(by_id) > 1:
+            ids = ", ".join(sorted(by_id)[:IDS_SHOWN])
+            raise Problem("not_found", f"{given} stands for {len(by_id)} ids; give a whole id: {ids}")
+        if not by_id:
             fix = f"see `ringraft {self._kind.name} list`"
             raise Problem("not_found", f"there is no {self._kind.noun} {given}; {fix}")
-        return found.popitem()[1]
+        return by_id.popitem()[1]
 
     async def list_plans(self, call: Call) -> Page[PlanRow]:
         """Return a page of plans of this kind, newest first. Within the page, unfinished ones come first."""

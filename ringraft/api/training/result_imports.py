@@ -97,19 +97,19 @@ async def _places(call: Call, asked: ResultImport, variant: str, excluded: set[s
     results, log = asked.results, elo.results_of(call)
     keys = [imports.key_of(variant, result.key) for result in results]
     exported = [result.exported_key for result in results]
-    known = await log.work_ids(variant, [*keys, *filter(None, exported)])
+    ids = await log.work_ids(variant, [*keys, *filter(None, exported)])
     places = [
-        _LogPosition(origin if origin and asked.keeps_keys else key, known.get(key) or known.get(origin))
+        _LogPosition(origin if origin and asked.keeps_keys else key, ids.get(key) or ids.get(origin))
         for key, origin in zip(keys, exported, strict=True)
     ]
     waiting = [number for number, place in enumerate(places) if place.known_as in excluded]
     while waiting:
         later_keys = {number: imports.key_of(places[number].key) for number in waiting}
-        known = await log.work_ids(variant, list(later_keys.values()))
+        ids = await log.work_ids(variant, list(later_keys.values()))
         for number, key in later_keys.items():
-            if key in known or asked.again:
-                places[number] = _LogPosition(key, known.get(key))
-        waiting = [number for number, key in later_keys.items() if known.get(key) in excluded]
+            if key in ids or asked.again:
+                places[number] = _LogPosition(key, ids.get(key))
+        waiting = [number for number, key in later_keys.items() if ids.get(key) in excluded]
     return places
 
 

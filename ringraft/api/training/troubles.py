@@ -37,13 +37,13 @@ async def troubles(call: Call) -> Items[RunTrouble]:
     for key in call.query_as(TroublesQuery).configs:
         record = newest_loop(call.node.replica.machine.tables, key)
         own = [one for one in problems if one.subject in (key, record and record.loop_id)]
-        found = [(one.severity, one.kind.replace("_", " ").capitalize(), one.text) for one in own]
+        entries = [(one.severity, one.kind.replace("_", " ").capitalize(), one.text) for one in own]
         if record is not None:
             loop = shown_to(call, Loop, loops.view(call, record))
             queueing = why_loop_waits(call.node.replica.scheduling_view(), record.loop_id)
-            found += _of_loop(loop, own, queueing)
-        found.sort(key=lambda trouble: list(Severity).index(trouble[0]))
-        rows += [{"config": key, "severity": rank.value, "title": title, "text": text} for rank, title, text in found]
+            entries += _of_loop(loop, own, queueing)
+        entries.sort(key=lambda trouble: list(Severity).index(trouble[0]))
+        rows += [{"config": key, "severity": rank.value, "title": title, "text": text} for rank, title, text in entries]
     return {"items": rows}
 
 

@@ -221,23 +221,23 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
     config = unpacked(order.config)
     sample = TrainingConfig.fields(files=["0" * 64]) if order.is_training else {order.unit: 1} if order.unit else {}
     faults = item_warnings.find_warnings(tables, order.work_type, {**config, **sample}, waits=True)
-    found = [unsatisfiable_because(tables, shape_of(tables, order))]
-    found += [
+    warnings = [unsatisfiable_because(tables, shape_of(tables, order))]
+    warnings += [
         item_warnings.as_text(fault)
         + ("" if fault.code == "unsatisfiable" else f": the {order.work_type} executor would refuse every item")
         for fault in faults
     ]
     if order.is_training and config.get("judge", {}) is None:
         fix = 'to promote every model that can play, use judge={"gate": false}'
-        found.append(f"with judge=null no trained model becomes the best, so self-play gets none; {fix}")
-    elif order.is_training and found[0] is None:
+        warnings.append(f"with judge=null no trained model becomes the best, so self-play gets none; {fix}")
+    elif order.is_training and warnings[0] is None:
         evaluation_order = replace(order, work_type="evaluation", requirements=b"")
         why = unsatisfiable_because(tables, shape_of(tables, evaluation_order))
-        found.append(why and f"the trained models get no gate, because evaluation items cannot run: {why}")
+        warnings.append(why and f"the trained models get no gate, because evaluation items cannot run: {why}")
         game = game_catalog.find(tables, str(config.get("board_type")), ("evaluation",))
         if game is not None and "match" not in game.stages:
-            found.append(f"the trained models get no gate: game {game.name} has no match stage")
-    return [warning for warning in found if warning]
+            warnings.append(f"the trained models get no gate: game {game.name} has no match stage")
+    return [warning for warning in warnings if warning]
 
 
 def _sprt_parameters(sprt: SprtRule) -> tuple[tuple[int, int, int, int], tuple[int, int, bool] | None]:

@@ -193,23 +193,23 @@ async def _table(call: Call, query: ComparisonQuery, keys: list[str], extremes: 
 async def _items(call: Call, query: ComparisonQuery, keys: Sequence[str]) -> list[Item]:
     """The items that match the query, from the state or else from the archive."""
     recent = call.node.replica.machine.tables.items
-    found = {key: item for key in keys if (item := recent.get(key)) is not None}
+    by_key = {key: item for key in keys if (item := recent.get(key)) is not None}
 
     def unpack(packed: list[bytes]) -> Iterator[None]:
         for item in map(item_of, packed):
-            found[item.spec.id] = item
+            by_key[item.spec.id] = item
             yield
 
-    missing = [key for key in keys if key not in found]
+    missing = [key for key in keys if key not in by_key]
     while missing:
         read = partial(bodies, keys=missing, bytes_max=BATCH_BYTES_MAX, only_retryable=False)
         packed, count = await call.node.archive.read(read)
         await in_slices(unpack(packed), call.node.clock, SLICE_MS)
         missing = missing[count:]
-    if unknown := [work_id for work_id in query.ids if work_id.lower() not in found]:
+    if unknown := [work_id for work_id in query.ids if work_id.lower() not in by_key]:
         raise await no_item(call, unknown[0])
     group, work_type = query.group, canonical_type(query.work_type)
-    items = (found[key] for key in keys if key in found)
+    items = (by_key[key] for key in keys if key in by_key)
     return [one for one in items if group in (None, one.spec.new.group) and work_type in (None, one.spec.new.work_type)]
 
 

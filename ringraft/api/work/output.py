@@ -101,17 +101,17 @@ async def _fresh_attempts(call: Call, rank: int) -> tuple[WorkItem, list[Attempt
     return await _attempts(call)
 
 
-def _chosen(query: AttemptQuery, item: WorkItem, found: list[Attempt]) -> Attempt | None:
+def _chosen(query: AttemptQuery, item: WorkItem, tries: list[Attempt]) -> Attempt | None:
     """The attempt that the query names, by default the newest. None if there has been none."""
     number, size = query.attempt, item["gang"]["size"] if item["gang"] else 1
     if query.rank >= size:
         raise Problem("not_found", f"{item['work_id']} has no rank {query.rank}; its highest is {size - 1}")
-    if number is not None and number > len(found):
-        raise Problem("not_found", f"{item['work_id']} has no attempt {number}; it has had {len(found)}")
+    if number is not None and number > len(tries):
+        raise Problem("not_found", f"{item['work_id']} has no attempt {number}; it has had {len(tries)}")
     if number is None and item["state"] == "COMPLETED":
         # A copy that lost is newer than the attempt whose result counts.
-        found = [one for one in found if one.end and one.end["outcome"] == "completed"] or found
-    return found[(number or 0) - 1] if found else None
+        tries = [one for one in tries if one.end and one.end["outcome"] == "completed"] or tries
+    return tries[(number or 0) - 1] if tries else None
 
 
 async def _read(call: Call, attempt: Attempt, rank: int, offset: int) -> tuple[bytes, int]:
@@ -126,7 +126,7 @@ async def _read(call: Call, attempt: Attempt, rank: int, offset: int) -> tuple[b
 
 
 async def attempts(call: Call) -> Items[AttemptRow]:
-    _, found = await _fresh_attempts(call, rank=0)
+    _, tries = await _fresh_attempts(call, rank=0)
     rows: list[AttemptRow] = [
         {
             "attempt": one.number,
@@ -137,7 +137,7 @@ async def attempts(call: Call) -> Items[AttemptRow]:
             "ended_at": one.end["at"] if one.end else None,
             "output_bytes": one.streams[0].position.size if 0 in one.streams else 0,
         }
-        for one in found
+        for one in tries
     ]
     return {"items": rows}
 
@@ -146,9 +146,9 @@ async def output(call: Call) -> Output:
     """Return an attempt's output from an offset on. With ``wait_s``, wait for new output or the attempt's end."""
     query = call.query_as(OutputQuery)
     offset, until_s = query.offset, time.monotonic() + call.wait_s
-    item, found = await (_attempts(call) if offset and call.wait_s else _fresh_attempts(call, query.rank))
+    item, tries = await (_attempts(call) if offset and call.wait_s else _fresh_attempts(call, query.rank))
     while True:
-        attempt, text, end = _chosen(query, item, found), "", offset
+        attempt, text, end = _chosen(query, item, tries), "", offset
         is_complete = item["finished_at"] is not None
         if attempt is not None:
             is_complete = attempt.is_complete(query.rank)
@@ -159,10 +159,10 @@ async def output(call: Call) -> Output:
         if text or is_complete or time.monotonic() >= until_s or call.service.stopping.is_set():
             break
         await asyncio.sleep(POLL_S)
-        item, found = await _attempts(call)
+        item, tries = await _attempts(call)
     return {
         "attempt": attempt.number if attempt else 0,
-        "attempts": len(found),
+        "attempts": len(tries),
         "token": attempt.token if attempt else None,
         "node_id": attempt.node_id if attempt else None,
         "state": item["state"],

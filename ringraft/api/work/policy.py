@@ -223,7 +223,7 @@ async def limits(call: Call) -> Items[NodeLimit]:
 
 async def quarantine(call: Call) -> Items[Quarantine]:
     """Return the variants that are quarantined, or close to it, because their items fail shortly after they start."""
-    found = call.node.replica.machine.tables.faults
+    faults = call.node.replica.machine.tables.faults
     items: list[Quarantine] = [
         {
             "work_type": record.work_type,
@@ -234,7 +234,7 @@ async def quarantine(call: Call) -> Items[Quarantine]:
             "nodes": list(record.nodes),
             "error": record.error,
         }
-        for _, record in sorted(found.items())
+        for _, record in sorted(faults.items())
     ]
     return {"items": items}
 

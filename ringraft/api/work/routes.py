@@ -104,15 +104,15 @@ async def claim_by_query(call: Call) -> Reply:
 async def item(call: Call) -> WorkItem | Reply:
     """Return an item from the state, this node's archive or another voter's archive."""
     work_id = call.params["id"]
-    found: WorkItem | None = call.node.replica.machine.item(work_id)
-    if found is not None and call.wait_s > 0:
+    shown: WorkItem | None = call.node.replica.machine.item(work_id)
+    if shown is not None and call.wait_s > 0:
         try:
-            found = await call.node.replica.wait_final(work_id, wait_s=min(call.wait_s, call.left_s())) or found
+            shown = await call.node.replica.wait_final(work_id, wait_s=min(call.wait_s, call.left_s())) or shown
         except WaitersFull as error:
             raise Problem("rate_limited", str(error)) from None
-    found = found or await archived(call, work_id)
-    if found is not None:
-        return found
+    shown = shown or await archived(call, work_id)
+    if shown is not None:
+        return shown
     elsewhere = None if call.is_forwarded else await _ask_voters(call, work_id)
     if elsewhere is None:
         raise await no_item(call, work_id, " in the queue or in any reachable voter's archive")
@@ -180,7 +180,7 @@ async def items(call: Call) -> Page[WorkItem]:
     """Return a page of the items in the replicated state. Finished items leave it after their retention time."""
     query = call.query_as(ItemsQuery)
     try:
-        found, cursor = call.node.replica.machine.items(
+        page, cursor = call.node.replica.machine.items(
             state=query.state,
             work_type=canonical_type(query.work_type),
             group=query.group,
@@ -193,7 +193,7 @@ async def items(call: Call) -> Page[WorkItem]:
         )
     except ValueError:
         raise _bad_cursor() from None
-    return {"items": found, "next_cursor": cursor}
+    return {"items": page, "next_cursor": cursor}
 
 
 async def history(call: Call) -> Page[WorkItem]:
@@ -201,7 +201,7 @@ async def history(call: Call) -> Page[WorkItem]:
     query = call.query_as(HistoryQuery)
     await call.node.replica.wait_archived()
     try:
-        found, cursor = await call.node.archive.history(
+        page, cursor = await call.node.archive.history(
             state=query.state,
             work_type=canonical_type(query.work_type),
             group=query.group,
@@ -211,7 +211,7 @@ async def history(call: Call) -> Page[WorkItem]:
         )
     except BadCursor:
         raise _bad_cursor() from None
-    return {"items": found, "next_cursor": cursor}
+    return {"items": page, "next_cursor": cursor}
 
 
 def canonical_type(work_type: str | None) -> str | None:
@@ -243,8 +243,8 @@ async def why(call: Call) -> Why:
     replica, standing = call.node.replica, None
     if (item := replica.tables.item(work_id)) is not None:
         standing = standing_of(replica.scheduling_view(), item)
-    found: Why | None = replica.machine.why(work_id, unhealthy, standing)
-    if found is None and (old := await find_item(call, work_id)) is not None:
+    answer: Why | None = replica.machine.why(work_id, unhealthy, standing)
+    if answer is None and (old := await find_item(call, work_id)) is not None:
         detail = f"it is {old['state']}" + (f": {old['error']}" if old["error"] else "")
         return {
             "work_id": old["work_id"],
@@ -254,14 +254,14 @@ async def why(call: Call) -> Why:
             "position": None,
             "estimate_s": None,
         }
-    if found is None:
+    if answer is None:
         raise await no_item(call, work_id, " in the queue")
     if item is not None and (advice := why_no_pool_rents(replica.tables, item.spec.shape)) is not None:
-        for reason in found["reasons"]:
+        for reason in answer["reasons"]:
             if reason["code"] in ("NoMatchingWorker", "Unsatisfiable"):
                 reason["detail"] += f"; {advice}"
-    found["rejection_texts"] = {code: rejection_text(code) or code for code in found["rejections"].values()}
-    return found
+    answer["rejection_texts"] = {code: rejection_text(code) or code for code in answer["rejections"].values()}
+    return answer
 
 
 async def capable(call: Call) -> Items[CapableWorker]:

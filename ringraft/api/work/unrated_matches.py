@@ -20,16 +20,16 @@ async def exclude_if_unequal(call: Call, key: str, config: Mapping[str, Any], it
     A request that fails here is repeated with its idempotency key, and then gets here again.
     """
     tables = call.node.replica.machine.tables
-    variant, found = RunKey.of(key).variant, match_conditions.departure(tables, key, config)
-    if found is None:
+    variant, departure = RunKey.of(key).variant, match_conditions.departure(tables, key, config)
+    if departure is None:
         return []
-    if found.is_certain:
+    if departure.is_certain:
         try:
-            await commit(call, Command(ExcludeMatch(variant, item, call.principal.name, found.text)))
+            await commit(call, Command(ExcludeMatch(variant, item, call.principal.name, departure.text)))
         except Problem as problem:
             if problem.code != "queue_full":
                 raise
         else:
             undo = f"to rate them anyway, run ringraft elo include {variant} --item {item}"
-            return [f"{found.text}, so its results are excluded from the ratings; {undo}"]
-    return [match_conditions.still_rated(found, variant, item)]
+            return [f"{departure.text}, so its results are excluded from the ratings; {undo}"]
+    return [match_conditions.still_rated(departure, variant, item)]

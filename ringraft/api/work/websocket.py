@@ -246,17 +246,17 @@ class Connection:
         for claim in [claim for claim in self.claims if claim.seq == seq]:
             claim.forget()
 
-    def _read(self, one: list[Any], is_strict: bool, arrived_s: float) -> StreamCall:
+    def _read(self, frame: list[Any], is_strict: bool, arrived_s: float) -> StreamCall:
         """Authorise and validate a call, and build its command. Raises Problem."""
-        seq, name, body = one[:3]
+        seq, name, body = frame[:3]
         principal, timeout_s, within = self._call.principal, self._timeout_s, self._trace_context
         if type(body) is dict and type(traceparent := body.pop(trace.TRACE_HEADER, None)) is str:
             within = trace.span_context_of(traceparent)
-        if len(one) == 5:
+        if len(frame) == 5:
             if not self._is_forwarded:
                 raise Problem("forbidden", "only a node of the cluster may call on behalf of another principal")
-            principal, timeout_s = _principal(one[3]), float(one[4])
-            within = str(one[3][3]) if len(one[3]) > 3 else ""
+            principal, timeout_s = _principal(frame[3]), float(frame[4])
+            within = str(frame[3][3]) if len(frame[3]) > 3 else ""
         if not self._is_forwarded:
             self._service.rate_limiter.take(principal)
         verb = self._service.submission.verbs.get(name) if type(name) is str and name in VERBS else None

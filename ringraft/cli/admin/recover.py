@@ -53,66 +53,66 @@ def recover(data_dir: Path, bind: str, learners: str | None, confirm: str | None
     with reported_errors():
         stopped = StoppedNode(data_dir.absolute())
         try:
-            found = stopped.found
+            content = stopped.found
             if confirm is None:
-                render(_view(found), lambda _: _show(found))
+                render(_view(content), lambda _: _show(content))
                 return ExitCode.ERROR
-            if confirm != found.cluster_id:
+            if confirm != content.cluster_id:
                 raise CommandFailed(
                     ExitCode.USAGE,
-                    f"--confirm {confirm}: this directory belongs to cluster {found.cluster_id}; nothing was changed",
+                    f"--confirm {confirm}: this directory belongs to cluster {content.cluster_id}; nothing was changed",
                 )
             done = stopped.recover(address=address, learners=others, gap=gap)
         finally:
             stopped.close()
     render(
-        _view(found) | {"kept": str(done.kept), "generation": done.generation, "index": done.index},
-        f"{data_dir}: {found.identity.node_id} is the only voter; "
+        _view(content) | {"kept": str(done.kept), "generation": done.generation, "index": done.index},
+        f"{data_dir}: {content.identity.node_id} is the only voter; "
         f"cluster generation {done.generation} (each recovery raises it), log index {done.index}",
         f"  the old log is kept in {done.kept}; delete it once the cluster works",
         "  wipe the data directories of the other old voters before you start them",
-        f"next: ringraft-voter --node-id {found.identity.node_id} --data-dir {data_dir} --bind {bind}",
+        f"next: ringraft-voter --node-id {content.identity.node_id} --data-dir {data_dir} --bind {bind}",
     )
     return ExitCode.OK
 
 
-def _show(found: DirectoryContent) -> None:
-    print_fields((name, value) for name, value in _view(found).items() if not isinstance(value, dict))
-    if found.items:
+def _show(content: DirectoryContent) -> None:
+    print_fields((name, value) for name, value in _view(content).items() if not isinstance(value, dict))
+    if content.items:
         echo()
-        print_table(("^STATE", "ITEMS#"), sorted(found.items.items()))
-    beyond = found.last_index - found.commit_index
-    echo_err(f"The log ends at index {found.last_index}, and is known to be committed up to {found.commit_index}.")
+        print_table(("^STATE", "ITEMS#"), sorted(content.items.items()))
+    beyond = content.last_index - content.commit_index
+    echo_err(f"The log ends at index {content.last_index}, and is known to be committed up to {content.commit_index}.")
     if beyond:
-        kinds = ", ".join(f"{count} {kind}" for kind, count in sorted(found.uncertain.items()))
+        kinds = ", ".join(f"{count} {kind}" for kind, count in sorted(content.uncertain.items()))
         echo_err(f"The last {beyond} entries may not have been acknowledged ({kinds or 'no command'}).")
         echo_err("Recovery keeps and applies these entries, even if they were never committed.")
-    if not found.has_history:
+    if not content.has_history:
         echo_err("This voter may lack ratings and older finished items. Prefer another voter, or a backup.")
     echo_err("Acknowledged writes that only the lost nodes had are gone permanently.")
     echo_err("If a majority of the voters can still be started, start them instead.")
-    echo_err(f"Nothing was changed. To proceed, repeat the command with --confirm {found.cluster_id}")
+    echo_err(f"Nothing was changed. To proceed, repeat the command with --confirm {content.cluster_id}")
 
 
-def _view(found: DirectoryContent) -> dict[str, Any]:
-    newest = datetime.fromtimestamp(found.newest_wall_ms / 1000, UTC).isoformat(timespec="milliseconds")
+def _view(content: DirectoryContent) -> dict[str, Any]:
+    newest = datetime.fromtimestamp(content.newest_wall_ms / 1000, UTC).isoformat(timespec="milliseconds")
     return {
-        "data_dir": str(found.data_dir),
-        "cluster_id": found.cluster_id,
-        "node_id": found.identity.node_id,
-        "standing": found.standing,
-        "voters": ", ".join(found.voters) or None,
-        "snapshot_index": found.snapshot_index,
-        "first_index": found.first_index,
-        "last_index": found.last_index,
-        "last_term": found.last_term,
-        "commit_index": found.commit_index,
-        "term": found.term,
-        "generation": found.generation,
+        "data_dir": str(content.data_dir),
+        "cluster_id": content.cluster_id,
+        "node_id": content.identity.node_id,
+        "standing": content.standing,
+        "voters": ", ".join(content.voters) or None,
+        "snapshot_index": content.snapshot_index,
+        "first_index": content.first_index,
+        "last_index": content.last_index,
+        "last_term": content.last_term,
+        "commit_index": content.commit_index,
+        "term": content.term,
+        "generation": content.generation,
         "newest_entry_at": newest.replace("+00:00", "Z"),
-        "has_history": found.has_history,
-        "uncertain": dict(found.uncertain),
-        "items": dict(found.items),
+        "has_history": content.has_history,
+        "uncertain": dict(content.uncertain),
+        "items": dict(content.items),
     }
 
 
@@ -142,23 +142,23 @@ def empty_log_command(data_dir: Path, confirm: str | None) -> int:
     require_path(data_dir, option="--data-dir", kind="directory", code=ExitCode.ERROR)
     data_dir = data_dir.absolute()
     with reported_errors():
-        found = find_damage(data_dir)
-        if confirm not in (None, found.cluster_id):
-            message = f"--confirm {confirm}: this directory belongs to cluster {found.cluster_id}; nothing was changed"
+        damage = find_damage(data_dir)
+        if confirm not in (None, damage.cluster_id):
+            message = f"--confirm {confirm}: this directory belongs to cluster {damage.cluster_id}; nothing was changed"
             raise CommandFailed(ExitCode.USAGE, message)
         kept = None if confirm is None else empty_log(data_dir)
     if kept is None:
         lines = (
-            f"{found.node_id} cannot start: {found.message}",
+            f"{damage.node_id} cannot start: {damage.message}",
             "The log and snapshots would be moved aside. The other voters must form a majority on their own.",
-            f"Nothing was changed. To proceed, repeat the command with --confirm {found.cluster_id}",
+            f"Nothing was changed. To proceed, repeat the command with --confirm {damage.cluster_id}",
         )
     else:
         lines = (
-            f"{data_dir}: the log of {found.node_id} is now empty; its other files are unchanged",
+            f"{data_dir}: the log of {damage.node_id} is now empty; its other files are unchanged",
             f"  the damaged log is kept in {kept}; delete it when the node votes again",
             "next: start the node as before",
         )
-    view = {"data_dir": str(data_dir), "node_id": found.node_id, "cluster_id": found.cluster_id}
-    render({**view, "damage": found.message, "kept": None if kept is None else str(kept)}, *lines)
+    view = {"data_dir": str(data_dir), "node_id": damage.node_id, "cluster_id": damage.cluster_id}
+    render({**view, "damage": damage.message, "kept": None if kept is None else str(kept)}, *lines)
     return ExitCode.OK if kept is not None else ExitCode.ERROR

@@ -55,13 +55,13 @@ async def stored_backups(
     from ringraft.data.objects.backups import find_backups, maker_of
 
     async with _using_store(credentials_file):
-        bucket, found = await find_backups(access_of(store, aws_variables(), endpoint, None, credentials_file))
+        bucket, backups = await find_backups(access_of(store, aws_variables(), endpoint, None, credentials_file))
         clusters = {}
-        for newest in {one.folder: one for one in reversed(found)}.values():
+        for newest in {one.folder: one for one in reversed(backups)}.values():
             if (maker := await maker_of(bucket, newest)) is not None:
                 clusters[newest.folder] = maker.cluster_id
     return [
-        (f"{bucket.access.url}/{one.key}", round(one.made_wall_s * 1000), clusters.get(one.folder)) for one in found
+        (f"{bucket.access.url}/{one.key}", round(one.made_wall_s * 1000), clusters.get(one.folder)) for one in backups
     ]
 
 

@@ -85,16 +85,16 @@ async def offers(target: Target, path: Path) -> int:
     """
     settings = _read(path)
     try:
-        found = await Pools(target.client).offers(settings)
+        answer = await Pools(target.client).offers(settings)
     except ApiError as error:
         if error.code != "conflict":
             raise
         raise CommandFailed(ExitCode.ERROR, error.detail) from None
-    render(found, OFFERS.items if found["items"] else "")
-    _warn(found["warnings"])
-    if found["no_offer"] is None:
+    render(answer, OFFERS.items if answer["items"] else "")
+    _warn(answer["warnings"])
+    if answer["no_offer"] is None:
         return ExitCode.OK
-    echo_err(_sentence(found["no_offer"]))
+    echo_err(_sentence(answer["no_offer"]))
     return ExitCode.ERROR
 
 
@@ -217,14 +217,14 @@ async def _first_problems(pools: Pools, name: str) -> list[str]:
     for node_id, fault in (await pools.access(name)).items():
         if fault is not None:
             by_fault.setdefault(fault, []).append(node_id)
-    found = [f"on voter {', '.join(voters)}: {fault}" for fault, voters in by_fault.items()]
+    problems = [f"on voter {', '.join(voters)}: {fault}" for fault, voters in by_fault.items()]
     for _ in range(round(FIRST_LOOK_S / POLL_S)):
         why = (await pools.get(name))["not_growing"]
         if why is None or why["code"] != "asking":
             is_new = why is not None and not any(fault in why["detail"] for fault in by_fault)
-            return [*found, _sentence(why)] if why and is_new and why["code"] in OBSTACLES else found
+            return [*problems, _sentence(why)] if why and is_new and why["code"] in OBSTACLES else problems
         await asyncio.sleep(POLL_S)
-    return found
+    return problems
 
 
 def _print_pools(pools: Items[Pool]) -> None:
@@ -328,11 +328,11 @@ async def _wait_until_gone(pools: Pools, name: str, total: int, spend: float) ->
         while True:
             try:
                 with outlasting_outages():
-                    found = await pools.get(name)
+                    pool = await pools.get(name)
             except ApiError as error:
                 if error.code == "not_found":
                     return spend
                 raise
-            spend = found["spend"]
-            progress(max(0, total - found["machine_count"]), total)
+            spend = pool["spend"]
+            progress(max(0, total - pool["machine_count"]), total)
             await asyncio.sleep(POLL_S)

@@ -151,7 +151,7 @@ class Trial:
     async def _has_offer(self, settings: Mapping[str, Any]) -> bool:
         with self._doing("offer"):
             try:
-                found = await self._pools.offers(self._settings)
+                offers = await self._pools.offers(self._settings)
             except ApiError as error:
                 if error.code != "conflict":
                     raise
@@ -160,8 +160,8 @@ class Trial:
         if self._checks_image and (fault := next(image_warnings(self._pool.spec), None)):
             self._note("failed", f"{fault}, or pass --any-image")
             return False
-        self._warn(*found["warnings"])
-        if (why := found["no_offer"]) is not None:
+        self._warn(*offers["warnings"])
+        if (why := offers["no_offer"]) is not None:
             self._note("failed", f"{why['detail']}; {why['fix']}")
             return False
         limit = f", with a budget of {dollars(settings['budget'])}" if "budget" in settings else ""

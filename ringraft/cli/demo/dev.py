@@ -105,13 +105,13 @@ def running_or_fail(port: int | None) -> Running:
     every = [one for one in _state_files().values() if one is not None]
     if not every:
         raise CommandFailed(ExitCode.NOT_FOUND, "no dev cluster is running; start one with: ringraft dev")
-    found = [one for one in every if port is None or one.has_port(port)]
+    matching = [one for one in every if port is None or one.has_port(port)]
     choices = " or ".join(f"--port {one.port}" for one in every)
-    if not found:
+    if not matching:
         raise CommandFailed(ExitCode.NOT_FOUND, f"no dev cluster has the port {port}; use {choices}")
-    if len(found) > 1 and port is None:
-        raise CommandFailed(ExitCode.USAGE, f"{len(found)} dev clusters are running; choose one with {choices}")
-    return min(found, key=lambda one: one.port != port)
+    if len(matching) > 1 and port is None:
+        raise CommandFailed(ExitCode.USAGE, f"{len(matching)} dev clusters are running; choose one with {choices}")
+    return min(matching, key=lambda one: one.port != port)
 
 
 def find_cluster(port: int, data_dir: Path | None, voters: int | None) -> tuple[Path, int]:

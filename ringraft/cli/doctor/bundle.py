@@ -158,18 +158,18 @@ def _machine() -> dict[str, Any]:
 
 def _logs(settings: Settings) -> dict[str, str]:
     """The ends of the log files, and the names and sizes of the files in the data directory."""
-    found: dict[str, str] = {}
+    texts: dict[str, str] = {}
     if settings.node.log_dir is not None and settings.node.log_dir.is_dir():
         newest = sorted(settings.node.log_dir.glob("*.log*"), key=lambda path: -path.stat().st_mtime)[:LOGS_MAX]
         for path in newest:
             with path.open("rb") as file:
                 file.seek(max(0, path.stat().st_size - LOG_BYTES_MAX))
-                found[f"logs/{path.name}"] = file.read(LOG_BYTES_MAX).decode("utf-8", "replace")
+                texts[f"logs/{path.name}"] = file.read(LOG_BYTES_MAX).decode("utf-8", "replace")
     directory = settings.node.data_dir
     if directory.is_dir():
         listed = sorted(path for path in directory.rglob("*") if path.is_file())
-        found["data_dir.txt"] = "".join(f"{path.stat().st_size:>14} {path.relative_to(directory)}\n" for path in listed)
-    return found
+        texts["data_dir.txt"] = "".join(f"{path.stat().st_size:>14} {path.relative_to(directory)}\n" for path in listed)
+    return texts
 
 
 async def nodes(client: Client) -> dict[str, str]:

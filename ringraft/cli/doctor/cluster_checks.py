@@ -94,14 +94,14 @@ class Health:
 async def cluster_findings(client: Client) -> list[Finding]:
     """Run all checks of the cluster. If no node answers, report only that."""
     asked = await asyncio.gather(*(_health(client, url) for url in client.addresses))
-    found: list[Finding] = []
+    findings: list[Finding] = []
     try:
         cluster = await Nodes(client, deadline_s=REQUEST_TIMEOUT_S).status()
         listed = await Nodes(client, deadline_s=REQUEST_TIMEOUT_S).all()
     except ClientError as error:
-        found += _ports(asked)
-        if UNTRUSTED in str(error) and any(one.check == "certificate" for one in found):
-            return found
+        findings += _ports(asked)
+        if UNTRUSTED in str(error) and any(one.check == "certificate" for one in findings):
+            return findings
         fix = "start a node, or pass --addr HOST:PORT of a running one"
         if _is_overloaded(asked) or (isinstance(error, ApiError) and error.status == 429):
             fix = LESS_LOAD
@@ -109,36 +109,36 @@ async def cluster_findings(client: Client) -> list[Finding]:
             fix = "a node runs, but does not give its status; run this again, and read its log"
         if isinstance(error, ApiError) and error.status in (401, 403):
             fix = "pass a token with read access: --token-file FILE"
-            return [*found, fail("secrets", "cluster", str(error), fix)]
-        return [*found, fail("quorum", "cluster", str(error), fix)]
+            return [*findings, fail("secrets", "cluster", str(error), fix)]
+        return [*findings, fail("quorum", "cluster", str(error), fix)]
     voters = [row["url"] for row in cluster["voters"] if row["url"] and row["alive"]]
     client.trust(voters)
-    known = {urlsplit(url).netloc for url in client.addresses}
+    tried = {urlsplit(url).netloc for url in client.addresses}
     relayed = {peer["node_id"]: peer["state"] for peer in listed if peer["reachable_via"] == "relay"}
     others = [
         client.url(peer["addresses"][0])
         for peer in listed
         if peer["node_id"] not in relayed
-        if peer["addresses"] and peer["state"] != "left" and peer["addresses"][0] not in known
+        if peer["addresses"] and peer["state"] != "left" and peer["addresses"][0] not in tried
     ]
     asked += await asyncio.gather(*(_health(client, url) for url in others))
     asked += await asyncio.gather(*(_health(client, RELAY + name) for name in relayed if relayed[name] == "alive"))
     # A node that is known under two addresses answers twice.
     answers = list({one.node_id: one for one in asked if isinstance(one, Health)}.values())
     is_overloaded = _is_overloaded(asked)
-    found += _ports(asked)
-    found += _quorum(cluster, {one.node_id for one in answers}, is_overloaded=is_overloaded)
-    found += _versions(answers)
-    found += _clocks(answers)
-    found += _health_checks(answers)
-    found += await _fsync_times(client, voters)
-    found += [await _digests(client, voters)]
-    found += [await _secrets(client)]
+    findings += _ports(asked)
+    findings += _quorum(cluster, {one.node_id for one in answers}, is_overloaded=is_overloaded)
+    findings += _versions(answers)
+    findings += _clocks(answers)
+    findings += _health_checks(answers)
+    findings += await _fsync_times(client, voters)
+    findings += [await _digests(client, voters)]
+    findings += [await _secrets(client)]
     running = [peer for peer in listed if peer["state"] in ("alive", "suspect")]
-    found += [exposure_finding(peer["node_id"]) for peer in running if peer["resources"].get(REPORT_KEY)]
-    found += _listed(await problems_of(client, cluster), cluster, answers) if cluster["leader_id"] else ()
-    found += _cgroups(cluster)
-    return found
+    findings += [exposure_finding(peer["node_id"]) for peer in running if peer["resources"].get(REPORT_KEY)]
+    findings += _listed(await problems_of(client, cluster), cluster, answers) if cluster["leader_id"] else ()
+    findings += _cgroups(cluster)
+    return findings
 
 
 async def _health(client: Client, url: str) -> Health | tuple[str, str]:
@@ -168,20 +168,20 @@ def _is_overloaded(asked: Sequence[Health | tuple[str, str]]) -> bool:
 
 
 def _ports(asked: Sequence[Health | tuple[str, str]]) -> Iterator[Finding]:
-    for one in asked:
-        if isinstance(one, Health):
-            took_ms = (one.ended_s - one.started_s) * 1000
-            how = " through the relay" if one.url.startswith(RELAY) else ""
-            yield ok("ports", one.url, f"{one.node_id} answers{how} in {took_ms:.0f} ms")
-        elif one[0].startswith(RELAY):
-            yield warn("ports", one[0], one[1], "see ringraft relay status, and that worker's log")
-        elif refused := re.search(rf"({UNTRUSTED} \(.*?\)); ([^\n]*)", one[1]):
-            yield fail("certificate", one[0], refused[1], refused[2])
+    for answer in asked:
+        if isinstance(answer, Health):
+            took_ms = (answer.ended_s - answer.started_s) * 1000
+            how = " through the relay" if answer.url.startswith(RELAY) else ""
+            yield ok("ports", answer.url, f"{answer.node_id} answers{how} in {took_ms:.0f} ms")
+        elif answer[0].startswith(RELAY):
+            yield warn("ports", answer[0], answer[1], "see ringraft relay status, and that worker's log")
+        elif refused := re.search(rf"({UNTRUSTED} \(.*?\)); ([^\n]*)", answer[1]):
+            yield fail("certificate", answer[0], refused[1], refused[2])
         else:
             fix = "start the node, and open this port in its firewall"
-            if _is_overloaded(asked) and not one[1].startswith("cannot connect"):
+            if _is_overloaded(asked) and not answer[1].startswith("cannot connect"):
                 fix = LESS_LOAD
-            yield fail("ports", one[0], one[1], fix)
+            yield fail("ports", answer[0], answer[1], fix)
 
 
 def _quorum(cluster: ClusterStatus, running: set[str], *, is_overloaded: bool) -> Iterator[Finding]:
@@ -253,7 +253,7 @@ def _health_checks(answers: Sequence[Health]) -> Iterator[Finding]:
 
 
 async def _fsync_times(client: Client, voters: Sequence[str]) -> list[Finding]:
-    found = []
+    findings = []
     for url in voters:
         try:
             status = await Raft(client, address=url, deadline_s=REQUEST_TIMEOUT_S).status()
@@ -265,12 +265,12 @@ async def _fsync_times(client: Client, voters: Sequence[str]) -> list[Finding]:
         observed = f"the 99th percentile of fsync is {p99_ms:.1f} ms"
         fix = "run ringraft doctor on that node; put node.data_dir on a local SSD, away from training data"
         make = fail if p99_ms > SYNC_FAIL_MS else warn
-        found.append(
+        findings.append(
             make("disk speed", status["node_id"], observed, fix)
             if p99_ms > SYNC_WARN_MS
             else ok("disk speed", status["node_id"], observed)
         )
-    return found
+    return findings
 
 
 async def _digests(client: Client, voters: Sequence[str]) -> Finding:
@@ -344,15 +344,15 @@ def _listed(problems: ShownProblems, cluster: ClusterStatus, answers: Sequence[H
     reported |= {(Kind.VOTER_DOWN, row["node_id"]) for row in cluster["voters"] if not row["alive"]}
     if not any(one["kind"] in (*FILE_KINDS, Kind.FILES_UNCHECKED, "list_incomplete") for one in problems["items"]):
         yield ok("files", "cluster", "no file is known to be missing, and the voters have room for more")
-    for one in problems["items"]:
-        kind = one["kind"]
+    for problem in problems["items"]:
+        kind = problem["kind"]
         if kind == Kind.POOL_WAITING:
-            yield ok("pools", "cluster", one["cause"])
-        elif (kind, one["subject"]) not in reported:
+            yield ok("pools", "cluster", problem["cause"])
+        elif (kind, problem["subject"]) not in reported:
             check = "pools" if kind.startswith("pool_") else CHECKS.get(kind, kind.replace("_", " "))
-            subject = "cluster" if check in OF_CLUSTER else one["subject"] or "cluster"
-            make = fail if one["severity"] == "error" and kind not in ONLY_WARNED else warn
-            yield make(check, subject, one["cause"], one["fix"].removesuffix(then_check("")))
+            subject = "cluster" if check in OF_CLUSTER else problem["subject"] or "cluster"
+            make = fail if problem["severity"] == "error" and kind not in ONLY_WARNED else warn
+            yield make(check, subject, problem["cause"], problem["fix"].removesuffix(then_check("")))
     if more := problems["total"] - len(problems["items"]):
         yield warn("problems", "cluster", f"{more} more are not listed", "fix those above, and run this again")
 

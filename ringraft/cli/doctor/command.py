@@ -62,23 +62,23 @@ async def _of_this_machine(target: Target, config_files: Sequence[Path], assignm
     flags, files = overrides({}, assignments, {}), config_files or default_files()
     of_others = [] if config_files else [path for path in files if lists_other_machines(path, flags, files)]
     observed = "not read: it lists other machines; to check it for one of them, add --set node.node_id=NAME"
-    found = [ok("settings", str(path), observed) for path in of_others]
+    findings = [ok("settings", str(path), observed) for path in of_others]
     try:
         settings = load_settings(flags, files=[path for path in files if path not in of_others])
     except ConfigError as error:
         fix = "correct the setting, and check it with ringraft config validate"
-        return [*found, *(fail("settings", "this machine", fault, fix) for fault in error.faults)]
+        return [*findings, *(fail("settings", "this machine", fault, fix) for fault in error.faults)]
     has_port = any(settings.origin(key) != "default" for key in ("node.bind", "node.port"))
-    found += node_findings(settings, checks_port=has_port or target.addresses[:1] == (DEFAULT_ADDRESS,))
-    return [*found, *await store_findings(settings)]
+    findings += node_findings(settings, checks_port=has_port or target.addresses[:1] == (DEFAULT_ADDRESS,))
+    return [*findings, *await store_findings(settings)]
 
 
-def _print(found: Sequence[Finding], *, quiet: bool) -> None:
-    shown = [one for one in found if not quiet or one.level is not Level.OK]
+def _print(findings: Sequence[Finding], *, quiet: bool) -> None:
+    shown = [one for one in findings if not quiet or one.level is not Level.OK]
     for one, following in zip_longest(shown, shown[1:]):
         echo(f"[{one.level:>4}] {one.check} {one.subject}: {one.observed}")
         if one.fix and (following is None or following.fix != one.fix):
             echo(f"       -> {one.fix}")
-    bad = sum(one.level is Level.FAIL for one in found)
-    poor = sum(one.level is Level.WARN for one in found)
-    echo_err(f"{plural(bad, 'failure')}, {plural(poor, 'warning')}, {len(found) - bad - poor} passed")
+    bad = sum(one.level is Level.FAIL for one in findings)
+    poor = sum(one.level is Level.WARN for one in findings)
+    echo_err(f"{plural(bad, 'failure')}, {plural(poor, 'warning')}, {len(findings) - bad - poor} passed")

@@ -74,14 +74,14 @@ def _certificate(settings: Settings) -> Iterator[Finding]:
     subject = str(tls.cert_file)
     fix = "create a new certificate with ringraft tls cert --replace; the node loads it without a restart"
     try:
-        found = Contexts(Files(tls.cert_file, tls.key_file, tls.ca_file, node.node_id, node.is_voter, ()))
+        contexts = Contexts(Files(tls.cert_file, tls.key_file, tls.ca_file, node.node_id, node.is_voter, ()))
     except TlsFault as fault:
         yield fail("certificate", subject, str(fault), fix)
         return
-    observed = f"issued to {node.node_id}, valid for {found.days_left:.0f} more days"
+    observed = f"issued to {node.node_id}, valid for {contexts.days_left:.0f} more days"
     yield (
         warn("certificate", subject, observed, fix)
-        if found.days_left < WARN_DAYS
+        if contexts.days_left < WARN_DAYS
         else ok("certificate", subject, observed)
     )
 

@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from ringraft.responses.work import WorkItem
 
 
-async def download_checkpoints(client: Client, found: Sequence[WorkItem], to: Path, *, by_item: bool) -> None:
+async def download_checkpoints(client: Client, items: Sequence[WorkItem], to: Path, *, by_item: bool) -> None:
     """Unpack the checkpoint of each item that has one, and print where it is. Raises CommandFailed, OSError."""
-    for item in found:
+    for item in items:
         require_content(item)
-    saved = [item for item in found if item.get("checkpoint")]
+    saved = [item for item in items if item.get("checkpoint")]
     if not saved:
-        what = "the group has" if by_item else f"the {found[0]['state']} item {found[0]['work_id']} has"
+        what = "the group has" if by_item else f"the {items[0]['state']} item {items[0]['work_id']} has"
         why = "one is stored every worker.checkpoint_s, and deleted when its item completes"
         raise CommandFailed(ExitCode.NOT_FOUND, f"{what} no checkpoint: {why}; see ringraft work show")
     paths = [(to / safe_name(item["work_id"]) if by_item else to) / DIRECTORY for item in saved]
@@ -37,7 +37,7 @@ async def download_checkpoints(client: Client, found: Sequence[WorkItem], to: Pa
         except CheckpointGone as error:
             raise CommandFailed(ExitCode.NOT_FOUND, str(error)) from None
         rows.append({"work_id": item["work_id"], "path": str(path), "saved_at": checkpoint["saved_at"]})
-    without = [item["work_id"] for item in found if not item.get("checkpoint")]
-    left_out = f"; {len(without)} of {len(found)} items have none" if without else ""
+    without = [item["work_id"] for item in items if not item.get("checkpoint")]
+    left_out = f"; {len(without)} of {len(items)} items have none" if without else ""
     told = f"{plural(len(rows), 'checkpoint')} in {to}{left_out}"
     render({"items": rows, "without_checkpoint": without}, *map(printed, paths), told)

@@ -129,24 +129,24 @@ async def download(
         raise click.UsageError("--checkpoint makes a new directory, so leave out --force")
     if work_id is not None:
         item = await items.read(target.client, work_id)
-        found = [item if checkpoint else artifacts.downloadable(item)]
+        wanted = [item if checkpoint else artifacts.downloadable(item)]
     else:
         if note := await artifacts.folded_note(target.client, str(group)):
             echo_err(f"warning: {note}")
-        found = reruns.current_items(await artifacts.group_items(target.client, str(group)))
+        wanted = reruns.current_items(await artifacts.group_items(target.client, str(group)))
     if checkpoint:
         with local_files():
-            await download_checkpoints(target.client, found, to, by_item=work_id is None)
+            await download_checkpoints(target.client, wanted, to, by_item=work_id is None)
         return ExitCode.OK
     with local_files(), transfer_bar(work_id or str(group)) as progress:
         saved, warnings, fault = await artifacts.download_items(
-            target.client, found, to, progress, by_item=work_id is None, force=force
+            target.client, wanted, to, progress, by_item=work_id is None, force=force
         )
-    incomplete = [item["work_id"] for item in found if item["state"] != "COMPLETED"]
-    for warning in (*warnings, *not_kept.warnings_of(found)):
+    incomplete = [item["work_id"] for item in wanted if item["state"] != "COMPLETED"]
+    for warning in (*warnings, *not_kept.warnings_of(wanted)):
         echo_err(f"warning: {escape_controls(warning)}")
     rows = [{"work_id": one.work_id, **_described(one.sha256, one.path), "name": one.name} for one in saved]
-    left_out = f"; {len(incomplete)} of {len(found)} items are not completed" if incomplete else ""
+    left_out = f"; {len(incomplete)} of {len(wanted)} items are not completed" if incomplete else ""
     told = f"{plural(len(saved), 'file')} in {to}{left_out}"
     render({"items": rows, "not_completed": incomplete}, *(printed(one.path) for one in saved), told)
     if fault is not None:

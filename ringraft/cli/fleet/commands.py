@@ -92,24 +92,24 @@ async def check(shared: FleetOptions, issues_only: bool) -> int:
     )
 
     async with shared.pool() as pool:
-        found = await survey(pool, shared.cluster, shared.hosts)
-        lost = {result.name for result in found if not result.is_ok}
+        results = await survey(pool, shared.cluster, shared.hosts)
+        lost = {result.name for result in results if not result.is_ok}
         reports = await statuses(pool, [host for host in shared.hosts if host.name not in lost])
         joined = await joined_workers(pool, [host for host in shared.cluster.voters if host.name not in lost])
         # Only a warning: the host list has a cluster's first limits, and "config set" is the way to change them.
         limits = await unapplied_limits(pool, shared.cluster)
-    wrong = [*differences(shared.cluster.hosts, reports, joined), *unapplied_settings(found)]
+    wrong = [*differences(shared.cluster.hosts, reports, joined), *unapplied_settings(results)]
     leaders = {report["leader_id"] for report in reports.values() if report["leader_id"] is not None}
     print_survey(
-        needing_attention(found) if issues_only else found,
+        needing_attention(results) if issues_only else results,
         differences=wrong,
         leader_id=min(leaders, default=None),
         has_other_limits=bool(limits),
-        warnings=[*exposure_warnings(shared.cluster), *limits, *reminders(found)],
+        warnings=[*exposure_warnings(shared.cluster), *limits, *reminders(results)],
     )
     if not leaders:
         return ExitCode.UNHEALTHY
-    return ExitCode.ERROR if wrong or any(result.facts.get("advice") != "OK" for result in found) else ExitCode.OK
+    return ExitCode.ERROR if wrong or any(result.facts.get("advice") != "OK" for result in results) else ExitCode.OK
 
 
 @fleet.command()

@@ -96,18 +96,18 @@ def first_steps(shared: FleetOptions, secret: Path | None, tls: Path | None, nam
 
 
 def _save(wanted: NamedCluster, cluster: Cluster, name: str | None) -> FirstSteps:
-    known = contexts.read()
-    name = name or _name_for(wanted, cluster, known.clusters)
-    before = known.clusters.get(name)
+    saved = contexts.read()
+    name = name or _name_for(wanted, cluster, saved.clusters)
+    before = saved.clusters.get(name)
     if before == wanted:
         return FirstSteps(name, (), {})
-    contexts.write(Contexts({**known.clusters, name: wanted}, known.current or name))
+    contexts.write(Contexts({**saved.clusters, name: wanted}, saved.current or name))
     if before is not None:
         return FirstSteps(name, (f"Updated the context {name}: {wanted.addr}, with {wanted.token_file}.",), {})
     notes = [f"Saved the context {name}."]
     if wanted.token_file is not None:
         notes += [f"Keep {wanted.token_file} private, and keep a copy: it gives full control."]
-    switch = {f"ringraft context use {name}": f"the current context is still {known.current}"} if known.current else {}
+    switch = {f"ringraft context use {name}": f"the current context is still {saved.current}"} if saved.current else {}
     return FirstSteps(name, tuple(notes), switch | STEPS)
 
 

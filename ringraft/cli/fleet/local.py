@@ -45,11 +45,11 @@ async def local(target: Target, verbose: bool, issues_only: bool) -> int:
 
 def lines(health: Health, status: ClusterStatus, *, verbose: bool) -> list[str]:
     work = ", ".join(f"{count} {state.lower()}" for state, count in status["work"]["by_state"].items() if count)
-    found = [
+    summary = [
         f"Node: {health['node_id']} ({health['role']}), {health['status']}, up {format_duration(health['uptime_s'])}",
         f"Leader: {status['leader_id'] or 'none'}",
         f"Alive: {status['alive_peers']} nodes, {status['voters_alive']} of {len(status['voters'])} voters",
         f"Work: {work or 'none'}",
     ]
     wrong = [check for check in health["checks"] if verbose or not check["ok"]]
-    return found + [f"{'ok' if c['ok'] else 'NOT OK'}: {c['name']} {c['detail'] or ''}".rstrip() for c in wrong]
+    return summary + [f"{'ok' if c['ok'] else 'NOT OK'}: {c['name']} {c['detail'] or ''}".rstrip() for c in wrong]

@@ -19,7 +19,7 @@ RESULTS = ("NODE", "STATE", "TOOK#", "!DETAIL~")
 
 
 def print_survey(
-    found: Sequence[Result],
+    results: Sequence[Result],
     *,
     differences: Sequence[str] | None = None,
     leader_id: str | None = None,
@@ -30,8 +30,8 @@ def print_survey(
     """Print a row for each machine, then the differences between the hosts file and the cluster."""
 
     def for_people(_: object) -> None:
-        print_table(SURVEY, map(survey_row, found))
-        for result in found:
+        print_table(SURVEY, map(survey_row, results))
+        for result in results:
             if result.detail:
                 first, *rest = result.detail.split("\n")
                 echo(f"{result.name}: {first}", *(f"  {line}" for line in rest))
@@ -40,11 +40,11 @@ def print_survey(
             verdict = "" if differences else f"; the hosts file matches the cluster{exception}"
             echo(f"leader {leader_id or 'none'}{verdict}", *differences)
 
-    answer: dict[str, Any] = {"hosts": [result.as_json() for result in found]}
+    answer: dict[str, Any] = {"hosts": [result.as_json() for result in results]}
     if differences is not None:
         answer |= {"differences": list(differences), "leader_id": leader_id}
     render(answer | {"warnings": list(warnings)} | ({} if intent is None else {"intent": intent}), for_people)
-    _print_advice(found, warnings)
+    _print_advice(results, warnings)
 
 
 def _print_advice(results: Sequence[Result], warnings: Sequence[str]) -> None:

@@ -96,8 +96,8 @@ async def secret_for(shared: FleetOptions, pool: HostPool, named: Path | None, *
     async def look(host: Host) -> Result:
         return Result(host.name, "not changed", facts=await probe(pool, host))
 
-    found = await pool.each(dict.fromkeys((*cluster.voters, *shared.hosts)), look, is_quiet=True)
-    voters, file = found[: len(cluster.voters)], default_file(cluster)
+    results = await pool.each(dict.fromkeys((*cluster.voters, *shared.hosts)), look, is_quiet=True)
+    voters, file = results[: len(cluster.voters)], default_file(cluster)
     if any(one.is_ok and (is_in_use(one.facts) or one.facts["has_secret"]) for one in voters):
         for candidate in _candidates(cluster):
             compared = await compare(pool, cluster, text := str(read_secret(candidate)))
@@ -105,12 +105,12 @@ async def secret_for(shared: FleetOptions, pool: HostPool, named: Path | None, *
                 return ClusterSecret(candidate, text)
         return ClusterSecret()
     if not all(one.is_ok for one in voters):
-        if not creates or any(one.is_ok and is_in_use(one.facts) for one in found):
+        if not creates or any(one.is_ok and is_in_use(one.facts) for one in results):
             return ClusterSecret()
         raise HostsRefused(
             "nothing was changed: not every voter was reached, so it is unknown whether this cluster exists already. "
             "To go on without them, name the secret with --secret-file",
-            [one for one in found if not one.is_ok],
+            [one for one in results if not one.is_ok],
         )
     if not creates and not (cluster.needs_secret and file.exists()):
         if cluster.needs_secret:

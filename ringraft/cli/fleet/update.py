@@ -134,8 +134,8 @@ async def update(
         async with shared.pool() as pool:
             await check_secret(shared, pool, secret)
             seen = await view(pool, shared.cluster.voters)
-            found = await one_way_steps(pool, hosts, plan.for_scheme(seen.scheme)) if release and pace.restarts else []
-            one_way = [f"{ONE_WAY}{step}" for step in found]
+            final = await one_way_steps(pool, hosts, plan.for_scheme(seen.scheme)) if release and pace.restarts else []
+            one_way = [f"{ONE_WAY}{step}" for step in final]
             if dry_run:
                 due = await _outdated(shared, pool, hosts, release_id)
                 steps = [names(wave.hosts) for wave in waves(due, seen.leader_id, pace.batch_size)]
@@ -146,7 +146,7 @@ async def update(
             goal = Goal.SETTINGS if settings_only else Goal.RELEASE
             results = await Update(pool, shared.hosts, plan, pace, holder(), goal).run()
             warnings = await cluster_warnings(shared, pool)
-    return report_results(shared, results, warnings, release=release_id, cannot_be_undone=found)
+    return report_results(shared, results, warnings, release=release_id, cannot_be_undone=final)
 
 
 async def _outdated(shared: FleetOptions, pool: HostPool, hosts: Sequence[Host], release_id: str | None) -> list[Host]:

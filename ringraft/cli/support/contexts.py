@@ -50,14 +50,14 @@ def read() -> Contexts:
     from ringraft.base.strict_yaml import parse_yaml
 
     try:
-        found = parse_yaml(path().read_bytes())
+        document = parse_yaml(path().read_bytes())
     except FileNotFoundError:
         return Contexts()
     except (OSError, ValueError) as error:
         raise _unreadable(str(error)) from None
     try:
-        clusters = {str(name): NamedCluster(**cluster) for name, cluster in found["contexts"].items()}
-        return Contexts(clusters, None if found.get("current") is None else str(found["current"]))
+        clusters = {str(name): NamedCluster(**cluster) for name, cluster in document["contexts"].items()}
+        return Contexts(clusters, None if document.get("current") is None else str(document["current"]))
     except (AttributeError, KeyError, TypeError) as error:
         raise _unreadable(f"{type(error).__name__}: {error}") from None
 

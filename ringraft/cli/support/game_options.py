@@ -34,15 +34,15 @@ def checked_params(directory: Path, pairs: tuple[str, ...]) -> dict[str, str]:
         game = manifest.load(directory)
     except manifest.ManifestError:
         return {}  # The check itself reports the invalid game.yaml.
-    params, known = {}, game.params
+    params, declared = {}, game.params
     for pair in pairs:
         name, equals, value = pair.partition("=")
         params[name] = value
         if name in game.board_params:
             fix = f"choose a board, or change its value under boards in {manifest.FILE_NAME}"
             raise CommandFailed(ExitCode.USAGE, f"--param {pair!r} sets a parameter of the boards; {fix}")
-        if not equals or name not in known:
-            fix = f"write NAME=VALUE for one of {', '.join(known)}" if known else "add it under params"
+        if not equals or name not in declared:
+            fix = f"write NAME=VALUE for one of {', '.join(declared)}" if declared else "add it under params"
             raise CommandFailed(ExitCode.USAGE, f"--param {pair!r} sets no parameter of {manifest.FILE_NAME}; {fix}")
     return params
 

@@ -62,14 +62,14 @@ async def read(client: Client, work_id: str) -> WorkItem:
     except ApiError as error:
         if error.code != "not_found":
             raise
-        found = await Items(client).all(MATCHES_SHOWN + 1, prefix=work_id)
-        if len(found) > 1:
-            some = ", ".join(item["work_id"] for item in found[:MATCHES_SHOWN])
-            more = " and more" if len(found) > MATCHES_SHOWN else ""
+        matches = await Items(client).all(MATCHES_SHOWN + 1, prefix=work_id)
+        if len(matches) > 1:
+            some = ", ".join(item["work_id"] for item in matches[:MATCHES_SHOWN])
+            more = " and more" if len(matches) > MATCHES_SHOWN else ""
             raise CommandFailed(ExitCode.USAGE, f"{work_id} matches {some}{more}; give more of the id") from None
-        if not found:
+        if not matches:
             raise
-        return found[0]
+        return matches[0]
 
 
 async def changes(client: Client, work_ids: Iterable[str]) -> AsyncIterator[WorkItem]:
@@ -162,16 +162,16 @@ def one_or_all(answers: Sequence[T]) -> T | dict[str, Sequence[T]]:
     return answers[0] if len(answers) == 1 else {"items": answers}
 
 
-def print_outcomes(found: Sequence[WorkItem], *, quiet: bool = False) -> None:
+def print_outcomes(items: Sequence[WorkItem], *, quiet: bool = False) -> None:
     """Print finished items with their results.
 
     A single item is followed by its result or its full error. Several items get a RESULT column.
     """
     if quiet or not output_options().has_headings:
-        print_items(found, quiet=quiet)
-    elif len(found) == 1:
-        (item,) = found
-        print_items(found)
+        print_items(items, quiet=quiet)
+    elif len(items) == 1:
+        (item,) = items
+        print_items(items)
         echo()
         result = _shown_result(item)
         if is_terminal() and isinstance(result, dict) and output_format() is not OutputFormat.WIDE:
@@ -187,8 +187,8 @@ def print_outcomes(found: Sequence[WorkItem], *, quiet: bool = False) -> None:
                 rerun = f"ringraft work rerun {item['work_id']} --resume"
                 echo_err(f"to go on from its checkpoint: {rerun}, with a new --workdir or --timeout-s")
     else:
-        results = map(_shown_result, found)
-        rows = ((*_row(one), result and as_text(result)) for one, result in zip(found, results, strict=True))
+        results = map(_shown_result, items)
+        rows = ((*_row(one), result and as_text(result)) for one, result in zip(items, results, strict=True))
         print_table((*COLUMNS, "RESULT~"), rows)
 
 

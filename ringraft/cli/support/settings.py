@@ -27,12 +27,12 @@ FLAG_KEYS = {
 
 def overrides(given: Mapping[str, Any], assignments: tuple[str, ...], roles: Mapping[str, str]) -> dict[str, str]:
     """Map the flags to setting names. Raises UsageError for a malformed ``--set`` or one that repeats a flag."""
-    found = {key: given[flag] for flag, key in FLAG_KEYS.items() if given.get(flag) is not None}
+    values = {key: given[flag] for flag, key in FLAG_KEYS.items() if given.get(flag) is not None}
     for assignment in assignments:
         key, equals, value = assignment.partition("=")
         if not equals:
             raise click.UsageError(f"--set {assignment}: expected KEY=VALUE")
-        if key in found:
+        if key in values:
             raise click.UsageError(f"{key} is set twice on the command line")
-        found[key.strip()] = value
-    return {**roles, **found}
+        values[key.strip()] = value
+    return {**roles, **values}

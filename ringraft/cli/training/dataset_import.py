@@ -149,14 +149,14 @@ def _plain(paths: Sequence[Path], games: int | None, rows: int) -> Source:
     """Make an item of each file that can hold games, with an equal share of the games and rows."""
     files: dict[str, Path] = {}
     for given in paths:
-        found = list(_walk(given))
+        listed = list(_walk(given))
         if given.is_dir():
-            credentials = {one for one in found if credential_files.is_credential(given, str(one.relative_to(given)))}
+            credentials = {one for one in listed if credential_files.is_credential(given, str(one.relative_to(given)))}
             warn(credential_files.left_out(sorted(map(str, credentials))))
-            found = [one for one in found if one not in credentials]
-        if not found:
+            listed = [one for one in listed if one not in credentials]
+        if not listed:
             raise _usage(f"{given} holds no file; give the directory of the files of games")
-        files |= {os.path.realpath(path): path for path in found}
+        files |= {os.path.realpath(path): path for path in listed}
     if not files and (games or rows):
         raise _usage("--games and --rows need a PATH; give the files of games")
     stats = {path: path.stat() for path in files.values()}

@@ -184,13 +184,13 @@ async def leaderboard(target: Target, run: RunKey | None, limit: int) -> None:
     Examples:
       ringraft elo leaderboard hex8
     """
-    ratings, known = Ratings(target.client), list[str]()
+    ratings, variants = Ratings(target.client), list[str]()
     page = await ratings.leaderboard(None if run is None else run.run, limit=limit)
     if run is not None and not wants_document():
         with suppress(ClientError):
-            known = await ratings.configs()
+            variants = await ratings.configs()
     shown = page["items"][0]["config"] if page["items"] else ""
-    render(page, _print_leaderboard, _other_variants(run, shown, known))
+    render(page, _print_leaderboard, _other_variants(run, shown, variants))
     if page["next_cursor"] and len(page["items"]) == limit:
         note_limit(plural(limit, "agent"))
     elif page["next_cursor"]:
@@ -214,7 +214,7 @@ async def progress(target: Target, run: RunKey | None) -> None:
     Examples:
       ringraft elo progress hex8
     """
-    answer, known = await _progress_of(target, run)
+    answer, trained = await _progress_of(target, run)
     verdict = answer["verdict"]
     stronger = verdict["stronger"]
     fields = [
@@ -225,7 +225,7 @@ async def progress(target: Target, run: RunKey | None) -> None:
         ("gaining", trend_text(verdict)),
     ]
     document = {"config": answer["config"], "best": answer["best"], **verdict}
-    render(document, lambda _: print_fields(fields, whole=True), _other_variants(run, answer["config"], known))
+    render(document, lambda _: print_fields(fields, whole=True), _other_variants(run, answer["config"], trained))
 
 
 @elo.command()
@@ -292,19 +292,19 @@ def _milestone_elo(row: MilestoneScore) -> Interval:
 
 async def _progress_of(target: Target, run: RunKey | None) -> tuple[Progress, list[str]]:
     """Return a run's progress, and the names of all runs. Raises CommandFailed if it is none of them."""
-    known = await trained_configs(target.client)
-    answer = await Ratings(target.client).progress(known[0] if run is None else run.run)
+    trained = await trained_configs(target.client)
+    answer = await Ratings(target.client).progress(trained[0] if run is None else run.run)
     own = RunKey.of(answer["config"])
-    of_game = [key for key in known if RunKey.of(key).game == own.game]
+    of_game = [key for key in trained if RunKey.of(key).game == own.game]
     experiments = [key for key in of_game if RunKey.of(key).variant == own.run != key]
-    if own.run not in known:
+    if own.run not in trained:
         namesakes = [key for key in of_game if own.name and RunKey.of(key).name == own.name]
         others = ", ".join((namesakes or experiments or of_game)[:5]) or "`ringraft model list`"
-        ending = group_hint(own.run, known) or f"; try {others}"
+        ending = group_hint(own.run, trained) or f"; try {others}"
         raise CommandFailed(ExitCode.NOT_FOUND, f"{run} has no models{ending}")
     if experiments and not answer["models"]:
         echo_err(f"{answer['config']} has no models of its own; try {', '.join(experiments[:5])}")
-    return answer, known
+    return answer, trained
 
 
 def _is_rated(row: RatedResult) -> bool | str:

@@ -288,22 +288,22 @@ async def priorities(target: Target, values: tuple[str, ...]) -> None:
         echo_err("the curriculum is set; the weights follow at the leader's next update, by default within a minute")
 
 
-def _print_priorities(found: Priorities) -> None:
-    names = list(found["most"])
+def _print_priorities(answer: Priorities) -> None:
+    names = list(answer["most"])
     rows = [
         (row["config"], f"{row['weight']}{' (manual)' if row['is_overridden'] else ''}",
-         *(f"{row['points'].get(name, 0)} of {found['most'][name]}" for name in names), row["total"])
-        for row in found["items"]
+         *(f"{row['points'].get(name, 0)} of {answer['most'][name]}" for name in names), row["total"])
+        for row in answer["items"]
     ]  # fmt: skip
     print_table(("VARIANT", "!WEIGHT#", *(f"{name.upper()}#" for name in names), "!POINTS#"), rows)
     if not rows:
         echo_err(
             "no game variant has factors yet; those with queued work or a campaign get them at the leader's next "
-            f"update, by default within a minute; the default weight is {found['default']}"
+            f"update, by default within a minute; the default weight is {answer['default']}"
         )
-    if len({row["is_overridden"] for row in found["items"]}) > 1:
+    if len({row["is_overridden"] for row in answer["items"]}) > 1:
         echo_err(
-            f"beside a manual weight, the computed ones are scaled to a mean of {found['default']}; "
+            f"beside a manual weight, the computed ones are scaled to a mean of {answer['default']}; "
             "ringraft work weights shows the weights in force"
         )
 

@@ -121,13 +121,13 @@ class FirstDifference(NamedTuple):
     earlier_id: str
 
 
-def find_parting(keyed: dict[str, Entry], known: dict[str, str]) -> FirstDifference | None:
+def find_parting(keyed: dict[str, Entry], imported: dict[str, str]) -> FirstDifference | None:
     """Return None if a file's bare results are new, or repeat or continue those of an earlier one."""
     bare = list(keyed)
-    shared = max((number for number, key in enumerate(bare, 1) if key in known), default=0)
+    shared = max((number for number, key in enumerate(bare, 1) if key in imported), default=0)
     if shared in (0, len(bare)):
         return None
-    earlier_id = known[bare[shared - 1]]
+    earlier_id = imported[bare[shared - 1]]
     if earlier_id[: len(ID_PREFIX) + ID_DIGITS] in map(_id_of, bare):
         return None
     return FirstDifference(bare[shared], keyed[bare[shared]].line, earlier_id)
@@ -312,15 +312,15 @@ async def _case_warnings(sender: Sender, variant: str) -> list[str]:
     return warnings
 
 
-def _parts(file: ResultFile, keyed: dict[str, Entry], known: Container[str]) -> list[ResultFile]:
+def _parts(file: ResultFile, keyed: dict[str, Entry], imported: Container[str]) -> list[ResultFile]:
     """Return the files that were joined into this one. ``keyed`` has its results' keys as those of one file.
 
-    Release 0.6 imported it under those keys, so the leading parts that are ``known`` by them stay together.
+    Release 0.6 imported it under those keys, so the leading parts that are ``imported`` by them stay together.
     """
     bare = {key: entry for key, entry in keyed.items() if entry.evidence is Evidence.NONE}
     if not bare:
         return [file]
-    known_line = max((entry.line for key, entry in bare.items() if key in known), default=0)
+    known_line = max((entry.line for key, entry in bare.items() if key in imported), default=0)
     starts = [line for line in file.headers if line > known_line]
     parts = groupby(file.entries, lambda entry: bisect(starts, entry.line))
     return [replace(file, entries=list(entries)) for _, entries in parts]

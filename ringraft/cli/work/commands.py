@@ -163,30 +163,30 @@ async def list_items(
     is_table &= output_options().format is not OutputFormat.CSV
     groups = await arrays.newest(target.client, limit) if is_table and not params else []
     params |= {"arrays": False} if groups else {}
-    found: Sequence[WorkItem] = await (reader.history if history else reader.all)(limit, **params)
+    rows: Sequence[WorkItem] = await (reader.history if history else reader.all)(limit, **params)
     shown = f"the {'newest' if history else 'oldest'} {plural(limit, 'item')}"
     if group and "node_id" not in params and not history:
-        merged = await _with_archived(target.client, params, found, limit + 1)
-        if len(merged) > limit + len(found):  # The archive is read from its newest item, and has more.
-            found, shown = merged[-limit:], plural(limit, "recent item")
+        merged = await _with_archived(target.client, params, rows, limit + 1)
+        if len(merged) > limit + len(rows):  # The archive is read from its newest item, and has more.
+            rows, shown = merged[-limit:], plural(limit, "recent item")
         else:
-            found = merged[:limit]
-    is_cut = len(found) == limit
+            rows = merged[:limit]
+    is_cut = len(rows) == limit
     if is_cut and is_table and is_terminal() and not params.keys() & {"state", "group", "node_id"}:
-        found = await _current(reader, params, limit, {array["group"] for array in groups})
-        shown = f"{plural(len(found), 'item')}, with the running ones first"
+        rows = await _current(reader, params, limit, {array["group"] for array in groups})
+        shown = f"{plural(len(rows), 'item')}, with the running ones first"
 
     def for_people(_: object) -> None:
-        if found or not groups:
-            items.print_items(found, quiet=quiet)
+        if rows or not groups:
+            items.print_items(rows, quiet=quiet)
         if groups:
-            if found:
+            if rows:
                 echo()
             arrays.print_arrays(groups)
-        if group and len(found) > 1 and is_terminal() and not quiet:
+        if group and len(rows) > 1 and is_terminal() and not quiet:
             echo_err(f"for their parameters and results: ringraft work compare --group {shlex.quote(group)}")
 
-    render({"items": found}, for_people)
+    render({"items": rows}, for_people)
     if is_cut:
         note_limit(shown)
     if len(groups) == limit:
@@ -372,17 +372,17 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
     from ringraft.client.batches import SINGLE_READS_MAX, wait_all
 
     client = target.client
-    found: Sequence[WorkItem]
+    ended: Sequence[WorkItem]
     async with items.within(wait_s):
         full_ids = await _resolve_ids(client, work_ids, group)
         async with items.explaining_delay(client, full_ids, group):
             with client.waits.during(f"{plural(len(full_ids), 'item')} to end"), outlasting_outages():
                 if group is not None and len(full_ids) > SINGLE_READS_MAX:
                     with count_bar("finished") as progress:
-                        found = await wait_all(client, group, full_ids, progress)
+                        ended = await wait_all(client, group, full_ids, progress)
                 else:
-                    found = [await Items(client).wait(work_id) for work_id in full_ids]
-    return await render_outcomes(target, found, quiet=quiet)
+                    ended = [await Items(client).wait(work_id) for work_id in full_ids]
+    return await render_outcomes(target, ended, quiet=quiet)
 
 
 @work.command()
@@ -401,16 +401,16 @@ async def watch(target: Target, work_ids: tuple[str, ...], group: str | None, wa
     """
     client = target.client
     async with items.within(wait_s):
-        found: dict[str, WorkItem] = {}
+        latest: dict[str, WorkItem] = {}
         async for item in items.changes(client, await _resolve_ids(client, work_ids, group)):
-            found[item["work_id"]] = item
+            latest[item["work_id"]] = item
             if wants_document():  # One line of JSON for each change, also on a terminal.
                 print(json.dumps(item, ensure_ascii=False), flush=True)
             elif wants_ids():
                 print_ids([item["work_id"]])
             else:
                 echo("  ".join(_progress(item)))
-    return items.exit_code_of(found.values())
+    return items.exit_code_of(latest.values())
 
 
 def _progress(item: WorkItem) -> Iterator[str]:

@@ -151,20 +151,20 @@ async def render_outcomes(target: Target, found: Sequence[WorkItem], *, quiet: b
     return items.exit_code_of(found)
 
 
-async def print_if_comparable(target: Target, found: Sequence[WorkItem]) -> bool:
+async def print_if_comparable(target: Target, items: Sequence[WorkItem]) -> bool:
     """On a terminal, print several finished items as a comparison. False if they have no numbers to compare."""
     from ringraft.client.comparison import IDS_MAX
 
-    if len(found) < 2 or not _is_fitted() or not output_options().has_headings:
+    if len(items) < 2 or not _is_fitted() or not output_options().has_headings:
         return False
-    groups = {item["group"] for item in found}
+    groups = {item["group"] for item in items}
     group = groups.pop() if len(groups) == 1 else None
-    is_few = len(found) <= IDS_MAX
+    is_few = len(items) <= IDS_MAX
     if group is None and not is_few:
         return False
     try:
         if is_few:
-            table = await read(target.client, None, [item["work_id"] for item in found], {}, TERMINAL_ROWS)
+            table = await read(target.client, None, [item["work_id"] for item in items], {}, TERMINAL_ROWS)
         else:
             table = await read(target.client, group, (), {}, TERMINAL_ROWS)
     except ClientError:  # The caller has the results, and prints them as they are.

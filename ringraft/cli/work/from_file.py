@@ -98,17 +98,17 @@ def _text_columns(table: Rows, named: Collection[str]) -> set[str]:
     if unknown := [name for name in named if name not in columns or not table.is_csv]:
         has = f"its columns are {', '.join(columns)}" if table.is_csv else "JSON Lines has text in quotes"
         raise CommandFailed(ExitCode.USAGE, f"--text {unknown[0]} is not a CSV column of {table.name}; {has}")
-    found = set(named)
+    as_text = set(named)
     for column in columns if table.is_csv else ():
-        if column in found or column.lower() in ITEM_FIELDS:
+        if column in as_text or column.lower() in ITEM_FIELDS:
             continue
         cells = [row[column] for row in table.rows]
         if values.are_labels(column, cells):
-            found.add(column)
+            as_text.add(column)
         elif (cell := values.doubtful(cells)) is not None:
             fix = f"if it is a label, pass --text {shlex.quote(column)}"
             echo_err(f"warning: {table.name}: {cell} in the column {column} is read as the number {float(cell)}; {fix}")
-    return found
+    return as_text
 
 
 def _item(row: dict[str, Any], defaults: dict[str, Any], where: str) -> dict[str, Any]:

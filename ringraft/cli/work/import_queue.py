@@ -70,33 +70,33 @@ async def import_queue(target: Target, database: Path, dry_run: bool) -> int:
     Examples:
       ringraft import work_queue.db --dry-run
     """
-    found = read_queue(database)
+    queue = read_queue(database)
     count: Counter[str] = Counter()
     if not dry_run:
-        for batch in batches(found.items):
-            count += await _add(target.client, batch, found)
+        for batch in batches(queue.items):
+            count += await _add(target.client, batch, queue)
     added, existing = count["added"], count["exists"]
     summary = {
-        "found": found.by_status, "to_add": len(found.items), "added": added, "existing": existing,
-        "skipped": found.skipped, "ended": found.ended, "changed": found.changed,
+        "found": queue.by_status, "to_add": len(queue.items), "added": added, "existing": existing,
+        "skipped": queue.skipped, "ended": queue.ended, "changed": queue.changed,
     }  # fmt: skip
-    render(summary, lambda _: _print(found, added, existing, dry_run=dry_run))
-    return ExitCode.ERROR if found.skipped else ExitCode.OK
+    render(summary, lambda _: _print(queue, added, existing, dry_run=dry_run))
+    return ExitCode.ERROR if queue.skipped else ExitCode.OK
 
 
-def _print(found: LegacyQueue, added: int, existing: int, *, dry_run: bool) -> None:
-    print_table(("^STATUS", "ITEMS#"), sorted(found.by_status.items()))
-    for sentence in found.changed:
+def _print(queue: LegacyQueue, added: int, existing: int, *, dry_run: bool) -> None:
+    print_table(("^STATUS", "ITEMS#"), sorted(queue.by_status.items()))
+    for sentence in queue.changed:
         echo_err(sentence)
-    for status in sorted(set(found.ended.values())):
-        names = [work_id for work_id, its in found.ended.items() if its == status]
+    for status in sorted(set(queue.ended.values())):
+        names = [work_id for work_id, its in queue.ended.items() if its == status]
         more = f" and {len(names) - IDS_SHOWN} more (--json names all)" if len(names) > IDS_SHOWN else ""
         echo_err(f"not imported, already {status}: {', '.join(names[:IDS_SHOWN])}{more}")
-    for work_id, reason in found.skipped.items():
+    for work_id, reason in queue.skipped.items():
         echo_err(f"{work_id} is not imported: {reason}")
-    ended = f", {len(found.ended)} already finished" if found.ended else ""
+    ended = f", {len(queue.ended)} already finished" if queue.ended else ""
     verb = "would be added" if dry_run else f"to add: {added} added, {existing} already present"
-    echo_err(f"{plural(len(found.items), 'item')} {verb}; {len(found.skipped)} skipped{ended}")
+    echo_err(f"{plural(len(queue.items), 'item')} {verb}; {len(queue.skipped)} skipped{ended}")
 
 
 def read_queue(path: Path) -> LegacyQueue:
@@ -129,32 +129,32 @@ def _status(row: Mapping[str, Any]) -> str:
 
 def classify_rows(rows: Sequence[Mapping[str, Any]]) -> LegacyQueue:
     """Convert rows of ``work_items``, oldest first. Each row ends up in ``items``, ``skipped`` or ``ended``."""
-    found = LegacyQueue(dict(Counter(map(_status, rows))))
+    queue = LegacyQueue(dict(Counter(map(_status, rows))))
     status = {str(row["work_id"]): _status(row) for row in rows}
     waiting: dict[str, dict[str, Any]] = {}
     taken: dict[str, str] = {}
     for number, row in enumerate(rows, 1):
         work_id = str(row["work_id"])
         if _status(row) in ENDED:
-            found.ended[work_id] = _status(row)
+            queue.ended[work_id] = _status(row)
         elif row["work_id"] in (None, ""):
-            found.skipped[f"row {number}"] = "it has no work_id"
+            queue.skipped[f"row {number}"] = "it has no work_id"
         elif work_id.lower() in taken:
-            found.skipped[f"{work_id} (row {number})"] = f"{taken[work_id.lower()]} has the same id; case is ignored"
+            queue.skipped[f"{work_id} (row {number})"] = f"{taken[work_id.lower()]} has the same id; case is ignored"
         else:
             taken[work_id.lower()] = work_id
             try:
-                item = _item(row, found)
+                item = _item(row, queue)
             except ValueError as error:
-                found.skipped[work_id] = str(error)
+                queue.skipped[work_id] = str(error)
                 continue
             item["depends_on"] = [other for other in item["depends_on"] if status.get(other) not in DONE]
             waiting[work_id] = item
-    _order(waiting, status, found)
-    return found
+    _order(waiting, status, queue)
+    return queue
 
 
-def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found: LegacyQueue) -> None:
+def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], queue: LegacyQueue) -> None:
     """Move items from ``waiting`` to ``found.items`` in dependency order. Items that could never run are skipped."""
     placed: set[str] = set()
     dependents: dict[str, list[str]] = {}
@@ -170,7 +170,7 @@ def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found:
         item = waiting[work_id]
         if not item["depends_on"]:
             del item["depends_on"]
-        found.items.append(item)
+        queue.items.append(item)
         for dependent in dependents.get(work_id, ()):
             open_count[dependent] -= 1
             if not open_count[dependent]:
@@ -178,10 +178,10 @@ def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found:
     for work_id in waiting.keys() - placed:
         others = [other for other in waiting[work_id]["depends_on"] if other not in placed]
         names = ", ".join(f"{other} ({status.get(other, 'missing')})" for other in sorted(others))
-        found.skipped[work_id] = f"it depends on {names}"
+        queue.skipped[work_id] = f"it depends on {names}"
 
 
-def _item(row: Mapping[str, Any], found: LegacyQueue) -> dict[str, Any]:
+def _item(row: Mapping[str, Any], queue: LegacyQueue) -> dict[str, Any]:
     """Convert a legacy row to a ``/work/add`` request body. Raises ValueError with the reason if that is impossible."""
     work_id = str(row["work_id"])
     if _status(row) not in WAITING | IN_PROGRESS:
@@ -191,7 +191,7 @@ def _item(row: Mapping[str, Any], found: LegacyQueue) -> dict[str, Any]:
     config = _parsed(row, "config", dict, {})
     priority = int(_number(row, "priority", PRIORITY))
     if not 0 <= priority <= PRIORITY_MAX:
-        found.changed.append(f"{work_id}: priority {priority} becomes {min(max(priority, 0), PRIORITY_MAX)}")
+        queue.changed.append(f"{work_id}: priority {priority} becomes {min(max(priority, 0), PRIORITY_MAX)}")
         priority = min(max(priority, 0), PRIORITY_MAX)
     item: dict[str, Any] = {
         "work_id": work_id,
@@ -255,16 +255,16 @@ def batches(items: Sequence[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
         yield batch
 
 
-async def _add(client: Client, batch: Sequence[dict[str, Any]], found: LegacyQueue) -> Counter[str]:
+async def _add(client: Client, batch: Sequence[dict[str, Any]], queue: LegacyQueue) -> Counter[str]:
     """Add a batch, and count the statuses ``added`` and ``exists``. Refused items are recorded as skipped.
 
     One invalid item makes the cluster refuse the whole batch, so a refused batch is sent again item by item.
     """
     sendable = []
     for item in batch:
-        lost = sorted(set(item.get("depends_on", ())) & found.skipped.keys())
+        lost = sorted(set(item.get("depends_on", ())) & queue.skipped.keys())
         if lost:
-            found.skipped[item["work_id"]] = f"it depends on {', '.join(lost)}"
+            queue.skipped[item["work_id"]] = f"it depends on {', '.join(lost)}"
         else:
             sendable.append(item)
     if not sendable:
@@ -275,11 +275,11 @@ async def _add(client: Client, batch: Sequence[dict[str, Any]], found: LegacyQue
         if error.status not in (409, 413, 422):
             raise
         if len(sendable) == 1:
-            found.skipped[sendable[0]["work_id"]] = str(error)
+            queue.skipped[sendable[0]["work_id"]] = str(error)
             return Counter()
     else:
         return Counter(one["status"] for one in answer["items"])
     count: Counter[str] = Counter()
     for item in sendable:
-        count += await _add(client, [item], found)
+        count += await _add(client, [item], queue)
     return count

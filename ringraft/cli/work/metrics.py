@@ -224,13 +224,13 @@ def _plot_all(answers: Answers, labels: Mapping[str, str], names: Sequence[str],
 
 
 def _plot(name: str, answers: Answers, labels: Mapping[str, str], *, is_log: bool) -> None:
-    found = {work_id: _points(name, answer) for work_id, answer in answers.items()}
+    series = {work_id: _points(name, answer) for work_id, answer in answers.items()}
     labels = {work_id: labels.get(work_id, work_id) for work_id in answers}
     title, width = escape_controls(name), max(map(len, labels.values()))
     if len(answers) > 1:
         echo(title)
     curves = []
-    for number, (work_id, (x_name, points)) in enumerate(found.items()):
+    for number, (work_id, (x_name, points)) in enumerate(series.items()):
         diverged = answers[work_id]["diverged"].get(name)
         facts = _facts(points, diverged, is_log=is_log)
         if len(answers) > 1:
@@ -239,7 +239,7 @@ def _plot(name: str, answers: Answers, labels: Mapping[str, str], *, is_log: boo
             echo(f"{title}: {facts}")
         drawn = [(at, value) for at, value in points if math.isfinite(value) and (value > 0 or not is_log)]
         curves.append(Curve(drawn, diverged["at"] if diverged and (diverged["x"] or "point") == x_name else None))
-    x_names = " or ".join(dict.fromkeys(x_name for x_name, points in found.values() if points))
+    x_names = " or ".join(dict.fromkeys(x_name for x_name, points in series.values() if points))
     columns = min(shutil.get_terminal_size().columns, PLOT_COLUMNS_MAX)
     for line in text_plot(curves, x_names, columns, is_log=is_log):
         stdout_console().print(line)

@@ -52,13 +52,13 @@ async def expand_agents(client: Client, texts: Sequence[str]) -> list[str]:
     if not any(map(PREFIX.search, texts)):
         return list(texts)
     try:
-        known = await _known(client)
+        models = await _known(client)
     except ClientError as error:
         echo_err(f"warning: abbreviated hashes cannot be looked up: {error}")
         return list(texts)
 
     def expand(found: re.Match[str]) -> str:
-        if (full := _match(known, found[0])) is None and len(found[0]) >= SURE_CHARS_MIN:
+        if (full := _match(models, found[0])) is None and len(found[0]) >= SURE_CHARS_MIN:
             echo_err(f"warning: {unknown(found[0])}")
         return full or found[0]
 

@@ -46,14 +46,14 @@ def with_requirements(function: Callable[..., Any]) -> Callable[..., Any]:
         gpu: str | None, gpus: float | None, min_vram_gb: float | None, cpus: float | None,
         memory_gb: float | None, labels: tuple[str, ...], **given: Any,
     ) -> Any:  # fmt: skip
-        found: dict[str, Any] = {"cpus": cpus, "memory_gb": memory_gb}
+        needs: dict[str, Any] = {"cpus": cpus, "memory_gb": memory_gb}
         if gpus is None and min_vram_gb is None:
-            found["gpu"] = gpu
+            needs["gpu"] = gpu
         else:
             more = {"names": None if gpu is None else [gpu], "count": gpus, "min_vram_gb": min_vram_gb}
-            found["gpu"] = _without_none(more)
-        found["labels"] = dict(map(_label, labels)) or None
-        return function(requirements=_without_none(found), **given)
+            needs["gpu"] = _without_none(more)
+        needs["labels"] = dict(map(_label, labels)) or None
+        return function(requirements=_without_none(needs), **given)
 
     for option in reversed(OPTIONS):
         run = option(run)

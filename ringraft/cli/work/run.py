@@ -128,17 +128,17 @@ async def run(
             if follow:
                 await _follow(queue, job, fields.get("gang", {}).get("size", 1))
             with count_bar("finished") as progress:
-                found = [item.raw for item in await queue.wait_all(job, progress=progress)]
-        files, fault = ([], None) if download is None else await _download(queue, job, found, download, force)
-    is_compared = not follow and await print_if_comparable(target, found)
-    answer = {"group": job.group, "items": found} | ({} if download is None else {"files": files})
-    render(answer, lambda _: _print_outcome(job, found, is_followed=follow, is_compared=is_compared))
-    for warning in not_kept.warnings_of(found):
+                ended = [item.raw for item in await queue.wait_all(job, progress=progress)]
+        files, fault = ([], None) if download is None else await _download(queue, job, ended, download, force)
+    is_compared = not follow and await print_if_comparable(target, ended)
+    answer = {"group": job.group, "items": ended} | ({} if download is None else {"files": files})
+    render(answer, lambda _: _print_outcome(job, ended, is_followed=follow, is_compared=is_compared))
+    for warning in not_kept.warnings_of(ended):
         echo_err(f"warning: {escape_controls(warning)}")
-    _name_large_folders(found)
+    _name_large_folders(ended)
     if fault is not None:
         raise CommandFailed(ExitCode.ERROR, f"{fault}. To try again: ringraft work download {_selector(job)} --to DIR")
-    return items.exit_code_of(found)
+    return items.exit_code_of(ended)
 
 
 async def _has_gpus(client: Client) -> bool:
@@ -259,14 +259,14 @@ async def _follow(queue: Queue, job: Job, ranks: int) -> None:
 
 
 async def _download(
-    queue: Queue, job: Job, found: Sequence[WorkItem], to: Path, force: bool
+    queue: Queue, job: Job, ended: Sequence[WorkItem], to: Path, force: bool
 ) -> tuple[list[str], str | None]:
     """Return the paths of the saved files, and what says which others were not saved."""
     from ringraft.client import artifacts
 
     with local_errors(), transfer_bar("downloading") as progress:
         saved, warnings, fault = await artifacts.download_items(
-            queue.client, found, to, progress, by_item=job.is_array, force=force
+            queue.client, ended, to, progress, by_item=job.is_array, force=force
         )
     for warning in warnings:
         echo_err(f"warning: {warning}")
@@ -274,19 +274,19 @@ async def _download(
     return [str(artifact.path) for artifact in saved], fault
 
 
-def _print_outcome(job: Job, found: Sequence[WorkItem], *, is_followed: bool, is_compared: bool) -> None:
+def _print_outcome(job: Job, ended: Sequence[WorkItem], *, is_followed: bool, is_compared: bool) -> None:
     """Print the results of the job's items.
 
     After ``--follow`` only stderr is used, so stdout has just the programs' output.
     """
-    failed = [item for item in found if item["state"] != "COMPLETED"]
-    if not is_followed and not is_compared and len(found) <= ROWS_SHOWN:
-        items.print_outcomes(found)
+    failed = [item for item in ended if item["state"] != "COMPLETED"]
+    if not is_followed and not is_compared and len(ended) <= ROWS_SHOWN:
+        items.print_outcomes(ended)
     else:
         for item in failed[:FAILURES_SHOWN]:
             echo_err(f"{item['work_id']} {item['state']}" + (f": {item['error']}" if item["error"] else ""))
     if job.is_array and not is_compared:
-        counts = ", ".join(f"{count} {state}" for state, count in Counter(item["state"] for item in found).items())
+        counts = ", ".join(f"{count} {state}" for state, count in Counter(item["state"] for item in ended).items())
         echo_err(f"{job.group}: {counts}")
     if failed and job.is_array:
         echo_err(

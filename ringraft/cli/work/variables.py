@@ -40,16 +40,16 @@ def _read_file(path: Path, skipped: Collection[str]) -> dict[str, str]:
         if not line or line.startswith("#"):
             continue
         where = f"--env-file {path}: line {number}"
-        if (found := _LINE.fullmatch(line)) is None:
+        if (match := _LINE.fullmatch(line)) is None:
             raise click.UsageError(f"{where} is not NAME=VALUE; correct it, or start a comment with #")
-        if found["name"] in skipped:
+        if match["name"] in skipped:
             continue
-        if (value := assigned_value(found["rest"])) is None:
+        if (value := assigned_value(match["rest"])) is None:
             raise click.UsageError(
-                f"{where}: the value of {found['name']} has quotes, a backslash or a $, and nothing is expanded here; "
+                f"{where}: the value of {match['name']} has quotes, a backslash or a $, and nothing is expanded here; "
                 "write the value itself on one line, between single quotes"
             )
-        variables[found["name"]] = value
+        variables[match["name"]] = value
     return variables
 
 

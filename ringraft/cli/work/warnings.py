@@ -44,22 +44,22 @@ class GroupWarnings:
         if time.monotonic() < self._next_s or len(self._reported) >= WARNINGS_MAX:
             return []
         self._next_s = time.monotonic() + CHECK_EVERY_S
-        found: dict[str, str] = {}
+        texts: dict[str, str] = {}
         with suppress(ClientError):
             pending = await self._items.all(ITEMS_MAX, group=self._group, state="PENDING")
             for item in [*await self._items.all(ITEMS_MAX, group=self._group, state="FAILED"), *pending]:
                 if lines := (item["error"] or "").splitlines():
                     work_id, ending = item["work_id"], "failed" if item["state"] == "FAILED" else "will be tried again"
-                    found.setdefault(lines[0], f"{work_id} {ending}: {lines[0]} (ringraft work logs {work_id})")
+                    texts.setdefault(lines[0], f"{work_id} {ending}: {lines[0]} (ringraft work logs {work_id})")
             if pending and await self._is_unserved(work_id := pending[0]["work_id"]):
                 cause = f"no running worker can take {pending[0]['work_type']} items"
-                found[cause] = f"{cause} (ringraft work why {work_id})"
+                texts[cause] = f"{cause} (ringraft work why {work_id})"
             for reason in (await self._items.why(work_id))["reasons"] if pending else ():
                 if reason["code"] in LASTING_WAITS:
-                    found[reason["code"]] = f"{reason['detail']} (ringraft work why {work_id})"
-        fresh = [cause for cause in found if cause not in self._reported][: WARNINGS_MAX - len(self._reported)]
+                    texts[reason["code"]] = f"{reason['detail']} (ringraft work why {work_id})"
+        fresh = [cause for cause in texts if cause not in self._reported][: WARNINGS_MAX - len(self._reported)]
         self._reported.update(fresh)
-        return [found[cause] for cause in fresh]
+        return [texts[cause] for cause in fresh]
 
     async def _is_unserved(self, work_id: str) -> bool:
         """Whether no worker could run the item at two checks in a row. A single check may hit a worker's restart."""

@@ -103,19 +103,19 @@ def recover(directory: Path, disk: Disk) -> Recovered:
         names = disk.names(directory)
     obsolete = [directory / name for name in names if name.endswith(TEMPORARY_SUFFIX)]
     headers, superseded = _headers(directory, names, disk)
-    found = Recovered([], 1, [], None, None, None, b"", obsolete + superseded, names=tuple(names))
-    found.mark, committed = (
+    recovered = Recovered([], 1, [], None, None, None, b"", obsolete + superseded, names=tuple(names))
+    recovered.mark, committed = (
         decode_mark(read_whole(disk, directory / name)) if name in names else None
         for name in (MARK_NAME, COMMITTED_NAME)
     )
-    marked_index = max((mark.commit_index for mark in (found.mark, committed) if mark is not None), default=0)
+    marked_index = max((mark.commit_index for mark in (recovered.mark, committed) if mark is not None), default=0)
     for path, header in headers:
-        _replay(found, path, header, read_whole(disk, path), is_newest=header is headers[-1][1])
-    for mark in (found.mark, committed):
-        _check_mark(found, mark, directory)
-    found.commit_index = min(marked_index, found.last_index)
-    found.vote = _vote(found, directory, names, disk)
-    return found
+        _replay(recovered, path, header, read_whole(disk, path), is_newest=header is headers[-1][1])
+    for mark in (recovered.mark, committed):
+        _check_mark(recovered, mark, directory)
+    recovered.commit_index = min(marked_index, recovered.last_index)
+    recovered.vote = _vote(recovered, directory, names, disk)
+    return recovered
 
 
 def oldest_index(directory: Path, *, disk: Disk) -> int | None:
@@ -199,20 +199,20 @@ def _read_header(path: Path, disk: Disk) -> SegmentHeader:
         raise WalDamaged(path, 0, str(fault)) from fault
 
 
-def _replay(found: Recovered, path: Path, header: SegmentHeader, data: bytes, *, is_newest: bool) -> None:
+def _replay(log: Recovered, path: Path, header: SegmentHeader, data: bytes, *, is_newest: bool) -> None:
     """Add one segment's records to those recovered from earlier segments."""
-    if found.segments:
-        before = found.segments[-1]
+    if log.segments:
+        before = log.segments[-1]
         if (header.previous_size, header.previous_salt) != (before.size, before.header.salt):
             raise WalDamaged(
                 before.path,
                 before.size,
                 f"the segment has {before.size} bytes, but the next segment records its size as {header.previous_size}",
             )
-        if header.base != found.last_index + 1:
-            raise WalDamaged(path, 0, f"the segment begins at entry {header.base} instead of {found.last_index + 1}")
+        if header.base != log.last_index + 1:
+            raise WalDamaged(path, 0, f"the segment begins at entry {header.base} instead of {log.last_index + 1}")
     else:
-        found.first_index = header.base
+        log.first_index = header.base
     scanned = scan(data, header.salt)
     end, fault = scanned.end, scanned.fault
     if fault is not None:
@@ -224,57 +224,57 @@ def _replay(found: Recovered, path: Path, header: SegmentHeader, data: bytes, *,
             raise WalDamaged(path, end, f"{fault}, and a later segment exists")
         if has_bit_flip(data, header.salt, end):
             raise WalDamaged(path, end, f"{fault} because of a single flipped bit, which a crash cannot cause")
-        found.cut = TornTail(path, end, len(data), fault)
-    found.tail = data[scanned.synced : end]
+        log.cut = TornTail(path, end, len(data), fault)
+    log.tail = data[scanned.synced : end]
     segment = Segment(path, header, end, header.base - 1)
-    found.segments.append(segment)
-    _replay_records(found, path, scanned.records)
-    segment.last_index = found.last_index
+    log.segments.append(segment)
+    _replay_records(log, path, scanned.records)
+    segment.last_index = log.last_index
 
 
-def _replay_records(found: Recovered, path: Path, records: list[Record]) -> None:
-    entries = found.entries
-    index = found.last_index
+def _replay_records(log: Recovered, path: Path, records: list[Record]) -> None:
+    entries = log.entries
+    index = log.last_index
     for kind, record_index, term, payload, offset in records:
         if kind == Kind.ENTRY and record_index == index + 1:
             entries.append((payload, record_index, term))
             index += 1
         elif kind == Kind.TRUNCATE and record_index <= index:
             index = record_index
-            del entries[max(0, index + 1 - found.first_index) :]
+            del entries[max(0, index + 1 - log.first_index) :]
             # The truncation may reach into segments that compaction has deleted.
-            found.first_index = min(found.first_index, index + 1)
+            log.first_index = min(log.first_index, index + 1)
         else:
             raise WalDamaged(
                 path, offset, f"a record of kind {kind} for entry {record_index} cannot follow entry {index}"
             )
 
 
-def _check_mark(found: Recovered, mark: Mark | None, directory: Path) -> None:
+def _check_mark(log: Recovered, mark: Mark | None, directory: Path) -> None:
     """Refuse a log that ends before a position that is known to have been synced."""
-    if mark is None or not found.segments:
+    if mark is None or not log.segments:
         return
-    newest = found.segments[-1]
+    newest = log.segments[-1]
     if mark.sequence > newest.header.sequence:
         raise WalDamaged(directory, 0, f"segment {mark.sequence} is missing; the newest is {newest.header.sequence}")
     if mark.sequence == newest.header.sequence and mark.offset > newest.size:
-        reason = found.cut.reason if found.cut is not None else "the file ends at this offset"
+        reason = log.cut.reason if log.cut is not None else "the file ends at this offset"
         raise WalDamaged(newest.path, newest.size, f"{reason}, though it was synced up to offset {mark.offset}")
 
 
-def _vote(found: Recovered, directory: Path, names: list[str], disk: Disk) -> Vote | None:
+def _vote(log: Recovered, directory: Path, names: list[str], disk: Disk) -> Vote | None:
     path = directory / VOTE_NAME
     if VOTE_NAME not in names:
-        if found.entries or found.cut is not None or found.mark is not None or len(found.segments) > 1:
+        if log.entries or log.cut is not None or log.mark is not None or len(log.segments) > 1:
             raise WalDamaged(path, 0, "the vote file is missing although there is a log, so this node could vote twice")
         return None
-    if not found.segments:
+    if not log.segments:
         raise WalDamaged(path, 0, "there is a vote file, but the log segments are missing")
     try:
         vote = decode_vote(read_whole(disk, path))
     except Unreadable as fault:
         raise WalDamaged(path, 0, str(fault)) from fault
-    newest_term = found.entries[-1][2] if found.entries else 0
+    newest_term = log.entries[-1][2] if log.entries else 0
     if vote.term < newest_term:
         raise WalDamaged(path, 0, f"the vote file has term {vote.term}, but the log has the later term {newest_term}")
     return vote

@@ -101,35 +101,35 @@ def remove_floor(disk: Disk, directory: Path) -> None:
     disk.sync_directory(directory)
 
 
-def stored_floor(disk: Disk, directory: Path, found: Recovered) -> Position | None:
+def stored_floor(disk: Disk, directory: Path, recovered: Recovered) -> Position | None:
     """Read the last log position of possibly lost entries (the vote floor) that an earlier start stored.
 
     Returns None if there is none. An unreadable file gives the highest possible floor, the end of the current term.
     Raises DiskFailed.
     """
-    if FLOOR_NAME not in found.names:
+    if FLOOR_NAME not in recovered.names:
         return None
     fields = _verified_fields(FLOOR, FLOOR_MAGIC, read_whole(disk, directory / FLOOR_NAME))
-    return _end_of_term(found) if fields is None else (fields[0], fields[1])
+    return _end_of_term(recovered) if fields is None else (fields[0], fields[1])
 
 
-def lost_tail(disk: Disk, directory: Path, found: Recovered) -> Position | None:
+def lost_tail(disk: Disk, directory: Path, recovered: Recovered) -> Position | None:
     """The last log position that entries lost from the end of the log may have had; None if none were lost.
 
     Raises DiskFailed.
     """
-    if not found.segments:
+    if not recovered.segments:
         return None
-    newest = found.segments[-1]
-    file_end = (newest.header.sequence, newest.size if found.cut is None else found.cut.size)
+    newest = recovered.segments[-1]
+    file_end = (newest.header.sequence, newest.size if recovered.cut is None else recovered.cut.size)
     mark = None
-    if HIGH_WATER_NAME in found.names:
+    if HIGH_WATER_NAME in recovered.names:
         mark = decode_high_water(read_whole(disk, directory / HIGH_WATER_NAME))
-    if found.cut is None and (mark is None or (mark.sequence, mark.offset) <= file_end):
+    if recovered.cut is None and (mark is None or (mark.sequence, mark.offset) <= file_end):
         return None
     if mark is not None and (mark.sequence, mark.offset) == file_end:
         return (mark.term, mark.last_index)
-    return _end_of_term(found)
+    return _end_of_term(recovered)
 
 
 def _end_of_term(found: Recovered) -> Position:

@@ -99,17 +99,17 @@ class WriteAheadLog:
     process must exit. Reads still work.
     """
 
-    def __init__(self, directory: Path, disk: Disk, segment_bytes: int, found: Recovered) -> None:
+    def __init__(self, directory: Path, disk: Disk, segment_bytes: int, recovered: Recovered) -> None:
         self._directory = directory
         self._disk = disk
-        self._writer = SegmentWriter(directory, disk, segment_bytes, found)
-        self.first_index = found.first_index
-        self.last_index = found.last_index
+        self._writer = SegmentWriter(directory, disk, segment_bytes, recovered)
+        self.first_index = recovered.first_index
+        self.last_index = recovered.last_index
         """The index of the last entry, or ``first_index`` - 1 if there are none."""
-        self._entries = found.entries
-        self._vote = found.vote or Vote(0, None)
-        self._commit_index = found.commit_index
-        self._retained_from = found.first_index
+        self._entries = recovered.entries
+        self._vote = recovered.vote or Vote(0, None)
+        self._commit_index = recovered.commit_index
+        self._retained_from = recovered.first_index
         """The next compaction keeps the entries from this index on disk."""
         self._mark_file: DiskFile | None = None
         self._marked: Mark | None = None
@@ -471,34 +471,34 @@ class WriteAheadLog:
 
     # Startup and resets
 
-    def _check_snapshot(self, found: Recovered, snapshot: Base | None) -> Alignment | None:
+    def _check_snapshot(self, recovered: Recovered, snapshot: Base | None) -> Alignment | None:
         """Check that the recovered log and the latest snapshot belong together, and decide how to align them."""
         if snapshot is None:
-            if found.first_index > 1:
+            if recovered.first_index > 1:
                 raise WalDamaged(
-                    self._directory, 0, f"the log begins at entry {found.first_index}, but there is no snapshot"
+                    self._directory, 0, f"the log begins at entry {recovered.first_index}, but there is no snapshot"
                 )
             return None
-        if found.vote is None:
+        if recovered.vote is None:
             raise WalDamaged(self._directory, 0, f"there is a snapshot at {snapshot.index}, but no log")
-        if found.vote.term < snapshot.term:
+        if recovered.vote.term < snapshot.term:
             raise WalDamaged(
                 self._directory,
                 0,
-                f"the vote file has term {found.vote.term}, but the snapshot has the later term {snapshot.term}",
+                f"the vote file has term {recovered.vote.term}, but the snapshot has the later term {snapshot.term}",
             )
-        return align(self._directory, found.first_index, found.entries, self._commit_index, snapshot)
+        return align(self._directory, recovered.first_index, recovered.entries, self._commit_index, snapshot)
 
-    def _repair(self, found: Recovered) -> None:
+    def _repair(self, recovered: Recovered) -> None:
         """Repair what a crash left behind, and sync everything that the node is about to rely on."""
         disk, directory = self._disk, self._directory
-        stored, lost = stored_floor(disk, directory, found), lost_tail(disk, directory, found)
+        stored, lost = stored_floor(disk, directory, recovered), lost_tail(disk, directory, recovered)
         self._floor = max(filter(None, (stored, lost)), default=None)
         with disk_failure(directory, "open"):
             disk.make_directory(directory)
             # The last process may have crashed between renaming a file and syncing the directory.
             disk.sync_directory(directory)
-            for path in found.obsolete:
+            for path in recovered.obsolete:
                 disk.remove(path)
             disk.sync_directory(directory)
             if self._floor is not None and self._floor != stored:
@@ -510,11 +510,11 @@ class WriteAheadLog:
                 self.last_index,
                 self._floor[0],
             )
-        self._writer.open(found)
+        self._writer.open(recovered)
         with self._writer.failing(directory, "open"):
-            if found.vote is None:
+            if recovered.vote is None:
                 write_vote(disk, directory, self._vote)
-            self._mark_file = disk.open(directory / MARK_NAME, create=found.mark is None)
+            self._mark_file = disk.open(directory / MARK_NAME, create=recovered.mark is None)
             self._high_water_file = open_high_water(disk, directory, self._high_water())
         self._high_water_place = self._writer.synced_place
 

@@ -33,11 +33,11 @@ RESERVE_BYTES = 1024 * 1024
 class SegmentWriter:
     """The segments of one log, open for appending. Writing methods raise DiskFailed."""
 
-    def __init__(self, directory: Path, disk: Disk, segment_bytes: int, found: Recovered) -> None:
+    def __init__(self, directory: Path, disk: Disk, segment_bytes: int, recovered: Recovered) -> None:
         self._directory = directory
         self._disk = disk
         self._segment_bytes = segment_bytes
-        self._segments = found.segments
+        self._segments = recovered.segments
         self._active: DiskFile | None = None
         self._failure: DiskFailed | None = None
         self._unwritten: list[bytes] = []
@@ -46,17 +46,17 @@ class SegmentWriter:
         self._synced_to = 0
         """The offset up to which the newest segment is durable."""
         self._reserved_to = 0
-        self.last_index = found.last_index
+        self.last_index = recovered.last_index
         """The index of the last entry appended."""
-        self.size = sum(segment.size for segment in found.segments)
+        self.size = sum(segment.size for segment in recovered.segments)
         """The total size of all segments."""
 
-    def open(self, found: Recovered) -> None:
+    def open(self, recovered: Recovered) -> None:
         """Create the first segment, or reopen the newest and truncate its torn tail."""
         if not self._segments:
             self.begin(1, [], reset=True)
             return
-        segment, cut = self._segments[-1], found.cut
+        segment, cut = self._segments[-1], recovered.cut
         with self.failing(segment.path, "open"):
             self._active = self._disk.open(segment.path)
             # Truncate even without a torn tail. After a power failure, blocks past the end may hold old records, which
@@ -70,11 +70,11 @@ class SegmentWriter:
                     cut.size - cut.offset,
                     cut.reason,
                 )
-            if found.tail:
+            if recovered.tail:
                 # This node is about to rely on bytes that the last process did not sync. If that process's sync failed,
                 # the page cache marks them clean although they are not on disk. Only rewriting them makes the next sync
                 # persist them.
-                self._active.pwrite(found.tail, segment.size - len(found.tail))
+                self._active.pwrite(recovered.tail, segment.size - len(recovered.tail))
             self._active.sync()
         self._unwritten_from = self._synced_to = segment.size
 

@@ -48,24 +48,24 @@ class Extremes:
 
     def read(self, store: OutputStore, keys: Sequence[Key]) -> dict[Key, dict[str, Cell]]:
         """The cells of the first few of these items, and of at least one. An item without the metric has none."""
-        found: dict[Key, dict[str, Cell]] = {}
+        cells: dict[Key, dict[str, Cell]] = {}
         # A request that was cancelled may still be here when the next one begins.
         metric, remembered, stop_at = self._metric, self._remembered, self._points_left - CALL_POINTS_MAX
         for key in keys:
             streams = [one for one in store.streams(*key) if one.rank == 0]
             version = [(one.token, one.position.points) for one in streams]
             if key in remembered and remembered[key][0] == version:
-                found[key] = remembered[key][1]
+                cells[key] = remembered[key][1]
             elif self._points_left <= 0:
-                found[key] = {}
+                cells[key] = {}
                 self.unread += 1
             else:
                 attempts = store.points(streams, metric)
                 self._points_left -= sum(map(len, attempts))
                 reported = (numbers(point).get(metric) for point in curve.join(attempts))
                 finite = [value for value in reported if isinstance(value, int | float)]
-                found[key] = {f"min.{metric}": min(finite), f"max.{metric}": max(finite)} if finite else {}
-                remembered[key] = version, found[key]
+                cells[key] = {f"min.{metric}": min(finite), f"max.{metric}": max(finite)} if finite else {}
+                remembered[key] = version, cells[key]
                 if self._points_left <= stop_at:
                     break
-        return found
+        return cells

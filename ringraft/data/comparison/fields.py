@@ -54,18 +54,18 @@ def _arguments(command: tuple[str, ...], placeholders: tuple[str, ...]) -> dict[
 
     An option without a value is ``true``. One whose value has a placeholder is left out, because that has a column.
     """
-    found: dict[str, str] = {}
+    texts: dict[str, str] = {}
     waiting, position = None, 0
     for word in command:
         if named := OPTION.fullmatch(word) or ASSIGNMENT.fullmatch(word):
-            found[named[1]] = "true" if named[2] is None else named[2]
+            texts[named[1]] = "true" if named[2] is None else named[2]
             waiting = named[1] if named[2] is None else None
         elif waiting is not None:
-            found[waiting], waiting = word, None
+            texts[waiting], waiting = word, None
         else:
-            found[f"arg{position}"] = word
+            texts[f"arg{position}"] = word
             position += 1
-    return {name: text for name, text in found.items() if not _is_template(text, placeholders)}
+    return {name: text for name, text in texts.items() if not _is_template(text, placeholders)}
 
 
 def _is_template(text: str, names: Mapping[str, str] | tuple[str, ...]) -> bool:
@@ -77,14 +77,14 @@ def numbers(reported: Any) -> dict[str, Cell]:
 
     A result that is a single number is named ``result``.
     """
-    found: dict[str, Cell] = {}
+    cells: dict[str, Cell] = {}
     for name, value in (flat(reported) if isinstance(reported, dict) else {"result": reported}).items():
         if isinstance(value, int | float):
-            found[name] = value
+            cells[name] = value
         elif isinstance(value, str) and len(value) <= TEXT_CHARS_MAX:
             if (number := NOT_FINITE.get(value.lower()) or values.number(value)) is not None:
-                found[name] = number
-    return found
+                cells[name] = number
+    return cells
 
 
 def typed(text: str) -> Cell:

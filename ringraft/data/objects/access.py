@@ -64,23 +64,23 @@ def access_of(
         raise BadAccess(f"{url[:200]!r} {error}") from None
     if missing := missing_extra("s3", "obstore"):
         raise BadAccess(f"the object store {url} needs {missing}")
-    found = {name.lower(): value.strip() for name, value in variables.items() if value.strip()}
-    endpoint = endpoint or _first_of(ENDPOINT_VARIABLES, found)
-    region = region or _first_of(REGION_VARIABLES, found)
-    if file is None and KEY_ID not in found and "aws_shared_credentials_file" in found:
-        file = Path(found["aws_shared_credentials_file"])
+    values = {name.lower(): value.strip() for name, value in variables.items() if value.strip()}
+    endpoint = endpoint or _first_of(ENDPOINT_VARIABLES, values)
+    region = region or _first_of(REGION_VARIABLES, values)
+    if file is None and KEY_ID not in values and "aws_shared_credentials_file" in values:
+        file = Path(values["aws_shared_credentials_file"])
     if file is not None:
-        found = _read(file, found.get("aws_profile", "default"))
-    elif KEY_ID not in found or SECRET_KEY not in found:
+        values = _read(file, values.get("aws_profile", "default"))
+    elif KEY_ID not in values or SECRET_KEY not in values:
         raise BadAccess(
             f"the object store {url} needs credentials; set {KEY_ID.upper()} and {SECRET_KEY.upper()}, "
             "or data.store_credentials_file"
         )
-    endpoint = endpoint or _first_of(("endpoint_url", *ENDPOINT_VARIABLES), found)
-    region = region or _first_of(("region", *REGION_VARIABLES), found)
+    endpoint = endpoint or _first_of(("endpoint_url", *ENDPOINT_VARIABLES), values)
+    region = region or _first_of(("region", *REGION_VARIABLES), values)
     if endpoint is not None and not endpoint.startswith(("http://", "https://")):
         raise BadAccess(f"the store's endpoint is {endpoint[:200]!r}; it must start with https:// or http://")
-    credentials = found[KEY_ID], found[SECRET_KEY], found.get("aws_session_token") or None
+    credentials = values[KEY_ID], values[SECRET_KEY], values.get("aws_session_token") or None
     if not all(one.isascii() and one.isprintable() and " " not in one for one in credentials if one):
         raise BadAccess(f"a credential in {file or 'the AWS_ variables'} has a space or a special character; remove it")
     return Access(bucket, prefix, endpoint and endpoint.rstrip("/"), region or REGION, *credentials)

@@ -258,18 +258,18 @@ class Index:
 
     async def _list_shard(self, bucket: Bucket, number: int, turn: asyncio.Lock) -> None:
         """``turn`` lets one shard at a time work, so that neither their steps nor their temporary arrays add up."""
-        found, shard = _Listing(), _Shard()
+        listing, shard = _Listing(), _Shard()
         async for page in bucket.pages(f"{self.folder}/files/{number:02x}"):
             async with turn:
                 for one in page:
                     if (key := FILE_KEY.search(one.key)) is not None and (name := bytes.fromhex(key[1]))[0] == number:
-                        found.add(name, key[2], one.size_bytes, one.stored_wall_s)
+                        listing.add(name, key[2], one.size_bytes, one.stored_wall_s)
                 await asyncio.sleep(0)
         try:
-            if found.keys:
+            if listing.keys:
                 async with turn:
                     shard = await asyncio.to_thread(
-                        found.shard, self._directory / f"{number:02x}-{secrets.token_hex(8)}"
+                        listing.shard, self._directory / f"{number:02x}-{secrets.token_hex(8)}"
                     )
         except OSError as error:
             raise StoreFault(

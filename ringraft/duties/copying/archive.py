@@ -120,14 +120,14 @@ class ArchiveSync:
 
 def rows_of(response: Json) -> list[ArchiveRow]:
     """Decode a page of another voter's archive of finished items. Raises PeerError."""
-    found = []
+    rows = []
     try:
         for key, state, work_type, group, node_id, finished_wall_ms, body in response["rows"]:
             texts = (key, state, work_type, group or "", node_id or "", body)
             if not all(isinstance(text, str) for text in texts) or type(finished_wall_ms) is not int:
                 raise PeerError("another voter sent a malformed archive row")
             packed = base64.b64decode(body, validate=True)
-            found.append(ArchiveRow(key, state, work_type, group, node_id, finished_wall_ms, packed))
+            rows.append(ArchiveRow(key, state, work_type, group, node_id, finished_wall_ms, packed))
     except (KeyError, TypeError, ValueError, binascii.Error) as fault:
         raise PeerError(f"another voter sent a malformed archive page: {fault!r}") from None
-    return found
+    return rows

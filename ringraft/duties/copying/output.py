@@ -149,10 +149,10 @@ class OutputSync:
         return len(page["items"]) == CHANGES_PER_PAGE
 
     def _find_missing(self, changes: list[Any]) -> list[tuple[str, int, Position]]:
-        found = []
+        missing = []
         for work_id, token, *position in changes:
             stream = self.store.stream(work_id, token)
             have = Position() if stream is None else stream.position
             if have.lacks(Position(*position)):
-                found.append((work_id, token, have))
-        return found
+                missing.append((work_id, token, have))
+        return missing

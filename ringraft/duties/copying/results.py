@@ -114,13 +114,13 @@ def _buckets(report: dict[str, Any]) -> dict[int, Bucket]:
     rows = report.get("buckets")
     if not isinstance(rows, list) or len(rows) > BUCKETS:
         raise PeerError("another voter sent a malformed list of digests of its game results")
-    found = {}
+    buckets = {}
     for row in rows:
         match row:
             case {"bucket": int(number), "count": int(count), "digest": str(digest), "nodes_digest": str(of_nodes)} if (
                 0 <= number < BUCKETS
             ):
-                found[number] = Bucket(count, digest, of_nodes)
+                buckets[number] = Bucket(count, digest, of_nodes)
             case _:
                 raise PeerError("another voter sent a malformed digest of its game results")
-    return found
+    return buckets

@@ -45,13 +45,13 @@ def _add_mode(path: Path, bits: int) -> None:
 
 
 def _may_pass(directory: Path, user: str | None) -> bool:
-    found, bit = directory.stat(), stat.S_IXOTH
+    info, bit = directory.stat(), stat.S_IXOTH
     try:
         account = pwd.getpwnam(user or "")
     except KeyError:
-        return bool(found.st_mode & bit)
-    if found.st_uid == account.pw_uid:
+        return bool(info.st_mode & bit)
+    if info.st_uid == account.pw_uid:
         bit = stat.S_IXUSR
-    elif found.st_gid in os.getgrouplist(account.pw_name, account.pw_gid):
+    elif info.st_gid in os.getgrouplist(account.pw_name, account.pw_gid):
         bit = stat.S_IXGRP
-    return bool(found.st_mode & bit)
+    return bool(info.st_mode & bit)

@@ -190,15 +190,15 @@ class RunPod:
             raise self.api.failure(answer)
 
     async def _pods(self) -> list[_Pod]:
-        found: dict[str, _Pod] = {}
+        pods: dict[str, _Pod] = {}
         query, cursors = dict[str, str](), set[str]()
         while True:
             page = self.api.decoded(await self.api.send("GET", "/v2/pods", query=query), _Pods)
-            found |= {pod.id: pod for pod in page.pods}
+            pods |= {pod.id: pod for pod in page.pods}
             if page.pagination is None or not page.pagination.has_next_page:
-                return list(found.values())
+                return list(pods.values())
             if not (cursor := page.pagination.next_cursor) or cursor in cursors:
-                raise self.api.unusable(f"its list broke off after {len(found)} pods")
+                raise self.api.unusable(f"its list broke off after {len(pods)} pods")
             query["cursor"] = cursor
             cursors.add(cursor)
 

@@ -233,14 +233,14 @@ class Vast:
         """Vast.ai's names of the pool's GPU. Its search compares them exactly."""
         answer = await self.api.send("GET", "/api/v0/gpu_names/unique/")
         try:
-            known = self.api.decoded(answer, _Names).gpu_names
+            offered = self.api.decoded(answer, _Names).gpu_names
         except ProviderError:
             # Vast.ai's own client uses this route, but its reference does not promise it.
             return [self.spec.gpu.replace("_", " ")]
         size_gb = parse_gpu_name(self.spec.gpu).memory_gb or 0
-        if names := [name for name in known if is_named(self.spec.gpu, name, size_gb)]:
+        if names := [name for name in offered if is_named(self.spec.gpu, name, size_gb)]:
             return names
-        near = nearest(self.spec.gpu, known)
+        near = nearest(self.spec.gpu, offered)
         fix = f"did you mean {quoted(near)}?" if near else "write gpu as Vast.ai's search page does, such as RTX 4090"
         raise ProviderError(Cause.REQUEST, f"Vast.ai has no GPU named {self.spec.gpu!r}; {fix}")
 
@@ -276,16 +276,16 @@ class Vast:
             query["gpu_ram"] = {"gte": int(REPORTED_SHARE_MIN * size_gb * MB_PER_GB)}
         return query
 
-    def _offer(self, one: _SearchResult) -> MachineOffer:
-        disk = one.storage_cost * self.spec.disk_gb / rest.HOURS_PER_MONTH
-        bid = round(max(one.min_bid * BID_FACTOR, 0.001), 3) if self.spec.options.get("interruptible") else None
+    def _offer(self, row: _SearchResult) -> MachineOffer:
+        disk = row.storage_cost * self.spec.disk_gb / rest.HOURS_PER_MONTH
+        bid = round(max(row.min_bid * BID_FACTOR, 0.001), 3) if self.spec.options.get("interruptible") else None
         # The total should include the disk that was asked for. The limit must hold even if it does not.
-        price = max(one.dph_total, one.dph_base + disk) if bid is None else bid + disk
+        price = max(row.dph_total, row.dph_base + disk) if bid is None else bid + disk
         return MachineOffer(
-            str(one.id), quoted(one.gpu_name), one.num_gpus, round(price, rest.PRICE_DIGITS), str(one.machine_id),
-            cpus=one.cpu_cores_effective, memory_gb=one.cpu_ram and round(one.cpu_ram / MB_PER_GB, 1),
-            vram_gb=_vram_gb(one), location=quoted(one.geolocation or ""), bid_per_hour=bid,
-            in_price_per_gb=one.inet_down_cost, out_price_per_gb=one.inet_up_cost,
+            str(row.id), quoted(row.gpu_name), row.num_gpus, round(price, rest.PRICE_DIGITS), str(row.machine_id),
+            cpus=row.cpu_cores_effective, memory_gb=row.cpu_ram and round(row.cpu_ram / MB_PER_GB, 1),
+            vram_gb=_vram_gb(row), location=quoted(row.geolocation or ""), bid_per_hour=bid,
+            in_price_per_gb=row.inet_down_cost, out_price_per_gb=row.inet_up_cost,
         )  # fmt: skip
 
     async def _instances(self) -> list[_Instance]:
@@ -298,14 +298,14 @@ class Vast:
             "order_by": json.dumps([{"col": "id", "dir": "asc"}]),
             "select_cols": json.dumps(_Instance.__struct_fields__),
         }
-        found: dict[int, _Instance] = {}
+        by_id: dict[int, _Instance] = {}
         while True:
             page = await self._page(query)
-            found |= {one.id: one for one in page.instances}
-            if not page.success or (not page.next_token and len(found) < page.total_instances):
-                raise self.api.unusable(f"its list ended after {len(found)} of {page.total_instances} machines")
+            by_id |= {one.id: one for one in page.instances}
+            if not page.success or (not page.next_token and len(by_id) < page.total_instances):
+                raise self.api.unusable(f"its list ended after {len(by_id)} of {page.total_instances} machines")
             if not page.next_token:
-                return list(found.values())
+                return list(by_id.values())
             query["after_token"] = page.next_token
             await asyncio.sleep(PAGE_INTERVAL_S)
 
@@ -322,13 +322,13 @@ def _vram_gb(offer: _SearchResult) -> float:
     return round(offer.gpu_ram / MB_PER_GB)
 
 
-def _machine(one: _Instance) -> Machine:
-    phase, reason = _phase(one)
-    said = "" if phase is Phase.RUNNING else quoted(one.status_msg or "")
-    price = round(one.dph_total, rest.PRICE_DIGITS) if one.dph_total else None
+def _machine(row: _Instance) -> Machine:
+    phase, reason = _phase(row)
+    said = "" if phase is Phase.RUNNING else quoted(row.status_msg or "")
+    price = round(row.dph_total, rest.PRICE_DIGITS) if row.dph_total else None
     detail, is_stuck = "; ".join(filter(None, (reason, said))), phase is Phase.STOPPED and WRONG_IMAGE.search(said)
-    blame = Blame.PROVIDER if one.intended_status == "stopped" else Blame.UNKNOWN
-    return Machine(str(one.id), one.label or "", phase, price, str(one.machine_id or ""), detail, bool(is_stuck), blame)
+    blame = Blame.PROVIDER if row.intended_status == "stopped" else Blame.UNKNOWN
+    return Machine(str(row.id), row.label or "", phase, price, str(row.machine_id or ""), detail, bool(is_stuck), blame)
 
 
 def _phase(one: _Instance) -> tuple[Phase, str]:

@@ -207,14 +207,14 @@ def could_claim(tables: QueueTables, op: ops.Claim) -> bool:
     spare = unreserved_spare_of(tables, op)
     if has_gang_to_collect(tables, op):
         return True
-    found, may_join = current_gang_reservation(tables), False
+    gang, may_join = current_gang_reservation(tables), False
     if (
-        found is not None
-        and may_offer(tables, found.item, spare, op.work_types)
-        and is_needed_for_gang(tables, found.record, spare)
+        gang is not None
+        and may_offer(tables, gang.item, spare, op.work_types)
+        and is_needed_for_gang(tables, gang.record, spare)
     ):
-        may_join = not has_offered(found.record, spare.node_id) or is_complete(tables, found.record, spare)
-        if is_binding(tables, found.item.spec.shape):
+        may_join = not has_offered(gang.record, spare.node_id) or is_complete(tables, gang.record, spare)
+        if is_binding(tables, gang.item.spec.shape):
             return may_join
     op = narrowed(tables, op, spare) if tables.indexes.kept else op
     return (
@@ -225,6 +225,6 @@ def could_claim(tables: QueueTables, op: ops.Claim) -> bool:
             for key, of_class in offered_classes(tables, op.work_types)
             if has_room(tables, spare.node_id, key.work_type)
             for shape in of_class.shapes
-            if not shape.gang_size or (is_allowed if found is None else gang_may_take_turn)(tables, shape)
+            if not shape.gang_size or (is_allowed if gang is None else gang_may_take_turn)(tables, shape)
         )
     )

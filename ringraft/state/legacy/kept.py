@@ -23,13 +23,13 @@ def first_check(tables: QueueTables, log_ms: int) -> int:
 
 def checked(tables: QueueTables, item: Item, log_ms: int) -> Item:
     """Fire the timer of a kept item. A variant's items of other types are brief; any other may run for days."""
-    known, shape = item.spec.retries, item.spec.shape
-    assert known is not None
-    held = [tables.items[name].spec.shape for name in tables.indexes.leases.get(known.kept_for, ())]
+    retries, shape = item.spec.retries, item.spec.shape
+    assert retries is not None
+    held = [tables.items[name].spec.shape for name in tables.indexes.leases.get(retries.kept_for, ())]
     is_finishing = bool(held) and all(other.variant and other.work_type != shape.work_type for other in held)
-    idle_checks = 0 if is_finishing else known.idle_checks + 1
-    is_overdue = idle_checks >= IDLE_CHECKS_MAX or log_ms - known.since_log_ms >= WAIT_MS_MAX
-    if is_overdue or not is_well(tables, shape, known.kept_for):
+    idle_checks = 0 if is_finishing else retries.idle_checks + 1
+    is_overdue = idle_checks >= IDLE_CHECKS_MAX or log_ms - retries.since_log_ms >= WAIT_MS_MAX
+    if is_overdue or not is_well(tables, shape, retries.kept_for):
         return freed(item)
-    timed = replace(known, check_log_ms=log_ms + CHECK_MS, idle_checks=idle_checks)
+    timed = replace(retries, check_log_ms=log_ms + CHECK_MS, idle_checks=idle_checks)
     return item._replace(spec=replace(item.spec, retries=timed))

@@ -68,13 +68,13 @@ def preemptible(renewed: Iterable[Item | None]) -> list[Item]:
     return sorted(running, key=lambda one: (one.priority, one.spec.shape.gang_size, -one.spec.seq))
 
 
-def yields_to(tables: QueueTables, node: NodeRecord, one: Item, other: Item) -> bool:
-    """Whether ``other``'s priority is higher by ``preempt_margin``, and it fits on the node once ``one`` stops."""
-    if other.priority < one.priority + tables.limits.preempt_margin:
+def yields_to(tables: QueueTables, node: NodeRecord, item: Item, other: Item) -> bool:
+    """Whether ``other``'s priority is higher by ``preempt_margin``, and it fits on the node once ``item`` stops."""
+    if other.priority < item.priority + tables.limits.preempt_margin:
         return False
     spare = FreeCapacity(tables, node.node_id.lower(), node.capabilities)
-    spare.give_back(one)
-    has_type = other.spec.shape.work_type == one.spec.shape.work_type or has_room(
+    spare.give_back(item)
+    has_type = other.spec.shape.work_type == item.spec.shape.work_type or has_room(
         tables, spare.node_id, other.spec.shape.work_type
     )
     return has_type and spare.has(other.spec.shape)
@@ -99,7 +99,7 @@ def _waiting_for(tables: QueueTables, node: NodeRecord, priority_min: int, at: E
     Only the first item of each shape that suits the node is considered. It must have a priority of at least
     ``priority_min``, and must have waited long enough.
     """
-    found: list[tuple[int, str]] = []
+    firsts: list[tuple[int, str]] = []
     for _, of_class in offered_classes(tables, node.work_types):
         for shape in of_class.shapes.values():
             first = shape.ready.top()
@@ -109,8 +109,8 @@ def _waiting_for(tables: QueueTables, node: NodeRecord, priority_min: int, at: E
                 continue
             is_old = _is_old(tables.items[first[-1]], at)
             if is_old and worker_refused_because(tables, shape.key, node) is None:
-                found.append(first)
-    return [tables.items[first[-1]] for first in sorted(found)]
+                firsts.append(first)
+    return [tables.items[first[-1]] for first in sorted(firsts)]
 
 
 def _is_old(item: Item, at: EntryContext) -> bool:
@@ -160,19 +160,19 @@ def make_room(
     running = preemptible(renewed.values())
     if not running or (place is not None and place.until_log_ms > at.log_ms):
         return None
-    found = _victim_for_single_item(tables, node, running, at)
+    victim = _victim_for_single_item(tables, node, running, at)
     gang = _gang_for(tables, node, running[0].priority + margin, at)
-    if gang is not None and (found is None or gang.priority >= found[1].priority):
+    if gang is not None and (victim is None or gang.priority >= victim[1].priority):
         planned = _plan_preemption(tables, node, running, gang, at)
         if planned is not None:
             lowest, records, events = planned
             decision = Decision(Done({"leases": answers}), renewed, events, records=records)
             return decision if lowest is None else preempted(tables, decision, lowest, gang.spec.work_id, at)
-    if found is None:
+    if victim is None:
         return None
-    record = PlaceRecord(op.node_id.lower(), found[1].spec.id, at.log_ms + RESERVATION_MS)
+    record = PlaceRecord(op.node_id.lower(), victim[1].spec.id, at.log_ms + RESERVATION_MS)
     decision = Decision(Done({"leases": answers}), renewed, records={("place", record.node_id): record})
-    return preempted(tables, decision, found[0], found[1].spec.work_id, at)
+    return preempted(tables, decision, victim[0], victim[1].spec.work_id, at)
 
 
 def _plan_preemption(

@@ -31,7 +31,7 @@ TAKEOVERS_MAX = 8
 
 def candidates(tables: TrainingTables, op: ops.Claim, spare: FreeCapacity, log_ms: int) -> list[Item]:
     """The items that the claiming node may take over at this time, the most urgent first."""
-    found: list[tuple[int, int, Item]] = []
+    ranked: list[tuple[int, int, Item]] = []
     name = spare.node_id
     for (shape, group, _), held in tables.indexes.loop_leases.items() if tables.version >= TAKEOVERS_SINCE else ():
         if op.work_types is not None and shape.work_type not in op.work_types:
@@ -41,8 +41,8 @@ def candidates(tables: TrainingTables, op: ops.Claim, spare: FreeCapacity, log_m
             continue  # These are not the last items of their round.
         if _may_run(tables, shape, spare) and is_awaited(tables, tables.items[next(iter(held))], op.work_types, spare):
             outrun = races.outrun(tables, (tables.items[work_id] for work_id in held), name, log_ms)
-            found += [(-urgency, item.spec.seq, item) for urgency, item in outrun if _may_move(item, name)]
-    return [item for _, _, item in sorted(found, key=lambda one: one[:2])]
+            ranked += [(-urgency, item.spec.seq, item) for urgency, item in outrun if _may_move(item, name)]
+    return [item for _, _, item in sorted(ranked, key=lambda one: one[:2])]
 
 
 def _may_run(tables: TrainingTables, shape: ShapeKey, spare: FreeCapacity) -> bool:

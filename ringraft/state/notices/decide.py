@@ -62,14 +62,14 @@ Records = dict[RecordId, Any]
 
 @decides(ops.SetReceiver)
 def set_receiver(tables: NoticeTables, op: ops.SetReceiver, at: EntryContext) -> Decision | Rejected:
-    known = tables.receivers.get(op.receiver_id)
-    if known is not None:
-        record = replace(known, sealed=op.sealed, topics=op.topics, is_paused=False)
+    before = tables.receivers.get(op.receiver_id)
+    if before is not None:
+        record = replace(before, sealed=op.sealed, topics=op.topics, is_paused=False)
     elif len(tables.receivers) >= RECEIVERS_MAX:
         return Rejected("conflict", f"there are {RECEIVERS_MAX} receivers, which is the limit: remove one first")
     else:
         record = ReceiverRecord(op.receiver_id, at.index, op.sealed, op.topics, op.by, at.wall_ms, _newest(tables))
-    answer = Done({"status": "added" if known is None else "updated", "id": op.receiver_id, "topics": list(op.topics)})
+    answer = Done({"status": "added" if before is None else "updated", "id": op.receiver_id, "topics": list(op.topics)})
     return Decision(answer, records={("receiver", op.receiver_id): record}, key_lifetime=key_lifetime(tables, at))
 
 
@@ -114,15 +114,15 @@ def reseal(tables: NoticeTables, op: ops.ResealReceiver, at: EntryContext) -> De
 
 @decides(ops.RecordDelivery)
 def record_delivery(tables: NoticeTables, op: ops.RecordDelivery, at: EntryContext) -> Decision | Rejected:
-    known = tables.receivers.get(op.receiver_id)
-    if known is None or known.born != op.born:
+    receiver = tables.receivers.get(op.receiver_id)
+    if receiver is None or receiver.born != op.born:
         return Rejected("not_found", f"the receiver {op.receiver_id} was removed")
     if op.error:
-        since_ms = known.failing_wall_ms or at.wall_ms
-        record = replace(known, error=op.error[:ERROR_CHARS_MAX], failing_wall_ms=since_ms)
+        since_ms = receiver.failing_wall_ms or at.wall_ms
+        record = replace(receiver, error=op.error[:ERROR_CHARS_MAX], failing_wall_ms=since_ms)
     else:
-        record = replace(known, error="", failing_wall_ms=None, delivered_wall_ms=at.wall_ms)
-        if known.delivered < op.through <= _newest(tables):
+        record = replace(receiver, error="", failing_wall_ms=None, delivered_wall_ms=at.wall_ms)
+        if receiver.delivered < op.through <= _newest(tables):
             record = replace(record, delivered=op.through, missed=0)
     return Decision(Done({}), records={("receiver", op.receiver_id): record})
 
@@ -137,19 +137,19 @@ def add(tables: NoticeTables, op: ops.AddNotice, at: EntryContext) -> Decision |
         return Rejected("queue_full", f"{CONDITIONS_MAX} conditions are recorded, which is the limit")
     records: Records = {("condition", key): ConditionRecord(key, at.wall_ms) for key in new}
     for name, basis, completed, failed, cancelled in op.groups:
-        known = tables.group_tallies.get(name)
-        if known is None or known.notices != basis:
+        tally = tables.group_tallies.get(name)
+        if tally is None or tally.notices != basis:
             return Rejected("conflict", f"another notice has covered the group {name}")
-        left = max(0, known.failed - failed)
+        left = max(0, tally.failed - failed)
         records["group_tally", name] = replace(
-            known,
-            completed=max(0, known.completed - completed),
+            tally,
+            completed=max(0, tally.completed - completed),
             failed=left,
-            cancelled=max(0, known.cancelled - cancelled),
-            errors=known.errors if left else (),
+            cancelled=max(0, tally.cancelled - cancelled),
+            errors=tally.errors if left else (),
             failing_log_ms=at.log_ms if failed and left else None,
             notices=basis + 1,
-            failure_notices=known.failure_notices + (op.topic != "group_finished"),
+            failure_notices=tally.failure_notices + (op.topic != "group_finished"),
             noticed_log_ms=at.log_ms,
         )
     return Decision(Done({}), records=records | _appended(tables, at, op.topic, op.title, op.text, op.page))

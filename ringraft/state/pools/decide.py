@@ -64,26 +64,26 @@ COPIES = "make copies with ringraft backup restore, which gives them a label of 
 
 @decides(ops.SetPool)
 def set_pool(tables: PoolTables, op: ops.SetPool, at: EntryContext) -> Decision | Rejected:
-    known = tables.pools.get(op.name)
+    existing = tables.pools.get(op.name)
     if not op.name or not 0 <= op.order.machines_min <= op.order.machines_max:
         return Rejected("invalid_field", "a pool needs a name, and machines_min from 0 to machines_max")
-    if known is None:
+    if existing is None:
         if len(tables.pools) >= POOLS_MAX:
             return Rejected("conflict", f"there are {POOLS_MAX} pools, which is the limit: remove one first")
         status, pool = "added", PoolRecord(op.name, op.order, label_prefix(tables), at.wall_ms, op.by, at.index)
         if held := next((one for _, one in sorted(tables.pools.items()) if one.hold and one.state == PAUSED), None):
             pool = replace(pool, state=PAUSED, why=held.why, hold=held.hold)
-    elif known.state == REMOVING:
+    elif existing.state == REMOVING:
         return Rejected("conflict", f"pool {op.name} is being removed: wait until it is gone, or choose another name")
-    elif known.order == op.order:
+    elif existing.order == op.order:
         return _answer(tables, at, "exists", op.name, {}, [])
-    elif known.order.site != op.order.site and machines_of(tables, op.name):
-        message = f"pool {op.name} has machines of {known.order.site}, so it cannot move to {op.order.site}"
+    elif existing.order.site != op.order.site and machines_of(tables, op.name):
+        message = f"pool {op.name} has machines of {existing.order.site}, so it cannot move to {op.order.site}"
         return Rejected("conflict", f"{message}: remove the pool first, or choose another name")
     else:
-        status, pool = "changed", replace(_afresh(known, at), order=op.order, by=op.by)
+        status, pool = "changed", replace(_afresh(existing, at), order=op.order, by=op.by)
     data = {"pool": op.name, "by": op.by}
-    event = ("POOL_ADDED", data) if known is None else ("POOL_CHANGED", data)
+    event = ("POOL_ADDED", data) if existing is None else ("POOL_CHANGED", data)
     return _answer(tables, at, status, op.name, {("pool", op.name): pool}, [event])
 
 
@@ -246,49 +246,49 @@ def _price(micros: int) -> int:
 
 @decides(ops.NoteMachine)
 def note(tables: PoolTables, op: ops.NoteMachine, at: EntryContext) -> Decision | Rejected:
-    known = tables.machines.get(op.node_id)
-    if known is None:
+    before = tables.machines.get(op.node_id)
+    if before is None:
         return Rejected("not_found", f"there is no machine {op.node_id}")
     machine = replace(
-        known,
-        machine_id=known.machine_id or op.machine_id,
-        host=known.host or op.host,
-        price_micros=max(known.price_micros, _price(op.price_micros)),
-        is_listed=known.is_listed or op.is_listed,
-        has_worked=known.has_worked or op.has_worked,
-        account=(*(one for one in known.account if one not in op.account), *op.account)[-FINGERPRINTS_MAX:],
+        before,
+        machine_id=before.machine_id or op.machine_id,
+        host=before.host or op.host,
+        price_micros=max(before.price_micros, _price(op.price_micros)),
+        is_listed=before.is_listed or op.is_listed,
+        has_worked=before.has_worked or op.has_worked,
+        account=(*(one for one in before.account if one not in op.account), *op.account)[-FINGERPRINTS_MAX:],
         # After a clock was set back, times in the future would stop the machine's spend and all its time-outs.
-        requested_wall_ms=min(known.requested_wall_ms, at.wall_ms),
-        changed_wall_ms=min(known.changed_wall_ms, at.wall_ms),
+        requested_wall_ms=min(before.requested_wall_ms, at.wall_ms),
+        changed_wall_ms=min(before.changed_wall_ms, at.wall_ms),
     )
-    pool = tables.pools[known.pool]
-    if machine.machine_id and not known.machine_id:
+    pool = tables.pools[before.pool]
+    if machine.machine_id and not before.machine_id:
         pool = replace(pool, failed_requests=0)
-    if machine.has_worked and not known.has_worked:
+    if machine.has_worked and not before.has_worked:
         pool = replace(pool, failed_starts=0, worked_wall_ms=at.wall_ms)
     if not pool.failed_requests and not pool.failed_starts:
         pool = replace(pool, error="")
     records: dict[RecordId, Any] = {("machine", op.node_id): machine, ("pool", pool.name): pool}
-    if op.is_shut_out and known.state == DELETING:
+    if op.is_shut_out and before.state == DELETING:
         records |= enrolment.dismissal(tables, op.node_id, at) | _drained(tables, machine, at)
     return Decision(Done({}), records=records)
 
 
 @decides(ops.MoveMachine)
 def move(tables: PoolTables, op: ops.MoveMachine, at: EntryContext) -> Decision | Rejected:
-    known = tables.machines.get(op.node_id)
-    if known is None:
+    before = tables.machines.get(op.node_id)
+    if before is None:
         return Rejected("not_found", f"there is no machine {op.node_id}")
-    if not _may_move(known, op.state):
-        return Rejected("conflict", f"machine {op.node_id} is {known.state}, and cannot become {op.state}")
-    why = known.why or op.why[:WHY_CHARS_MAX]
-    is_replaced = known.is_replaced or op.is_replaced
-    machine = replace(known, state=op.state, changed_wall_ms=at.wall_ms, why=why, is_replaced=is_replaced)
-    machine = replace(machine, is_host_broken=known.is_host_broken or op.is_host_broken)
-    pool, events = tables.pools[known.pool], list[PendingEvent]()
+    if not _may_move(before, op.state):
+        return Rejected("conflict", f"machine {op.node_id} is {before.state}, and cannot become {op.state}")
+    why = before.why or op.why[:WHY_CHARS_MAX]
+    is_replaced = before.is_replaced or op.is_replaced
+    machine = replace(before, state=op.state, changed_wall_ms=at.wall_ms, why=why, is_replaced=is_replaced)
+    machine = replace(machine, is_host_broken=before.is_host_broken or op.is_host_broken)
+    pool, events = tables.pools[before.pool], list[PendingEvent]()
     records: dict[RecordId, Any] = {("machine", op.node_id): machine}
     node = tables.nodes.get(op.node_id)
-    if node is not None and node.is_worker and known.revision == pool.revision and pool.sample is None:
+    if node is not None and node.is_worker and before.revision == pool.revision and pool.sample is None:
         pool = replace(pool, sample=(node.work_types, node.games, node.capabilities))
     if op.state in LEAVING:
         records |= _drained(tables, machine, at)

@@ -86,13 +86,13 @@ def resume(tables: ScheduleTables, op: ops.ResumeSchedule, at: EntryContext) -> 
 def _change(
     tables: ScheduleTables, schedule_id: str, at: EntryContext, status: str, **changes: Any
 ) -> Decision | Rejected:
-    found = tables.schedules.get(schedule_id.lower())
-    if found is None:
+    schedule = tables.schedules.get(schedule_id.lower())
+    if schedule is None:
         return Rejected("not_found", f"there is no schedule {schedule_id}")
     return Decision(
-        Done({"status": status, "schedule_id": found.schedule_id}),
-        events=[(f"SCHEDULE_{status.upper()}", {"schedule_id": found.schedule_id})],
-        records={("schedule", schedule_id.lower()): replace(found, **changes)},
+        Done({"status": status, "schedule_id": schedule.schedule_id}),
+        events=[(f"SCHEDULE_{status.upper()}", {"schedule_id": schedule.schedule_id})],
+        records={("schedule", schedule_id.lower()): replace(schedule, **changes)},
         key_lifetime=key_lifetime(tables, at),
     )
 
@@ -112,8 +112,8 @@ def delete(tables: ScheduleTables, op: ops.DeleteSchedule, at: EntryContext) -> 
 
 @decides(ops.FireSchedule)
 def fire(tables: ScheduleTables, op: ops.FireSchedule, at: EntryContext) -> Decision | Rejected:
-    found = tables.schedules.get(op.schedule_id.lower())
-    if found is None or found.born != op.born or found.is_paused or found.due_wall_ms != op.due_wall_ms:
+    schedule = tables.schedules.get(op.schedule_id.lower())
+    if schedule is None or schedule.born != op.born or schedule.is_paused or schedule.due_wall_ms != op.due_wall_ms:
         return Rejected(
             "conflict", f"{op.schedule_id} is not due at this time: it was already fired, paused or changed"
         )
@@ -122,9 +122,9 @@ def fire(tables: ScheduleTables, op: ops.FireSchedule, at: EntryContext) -> Deci
         return Rejected("conflict", f"{op.schedule_id} is not due: {message}")
     if op.next_wall_ms is not None and op.next_wall_ms <= op.due_wall_ms:
         return Rejected("invalid_field", "a schedule's next due time must be after its current one")
-    moved = replace(found, due_wall_ms=op.next_wall_ms)
-    if at.wall_ms - op.due_wall_ms > found.order.catch_up_ms + GRACE_MS:
-        return _reported(replace(moved, missed=found.missed + 1), "missed", None)
+    moved = replace(schedule, due_wall_ms=op.next_wall_ms)
+    if at.wall_ms - op.due_wall_ms > schedule.order.catch_up_ms + GRACE_MS:
+        return _reported(replace(moved, missed=schedule.missed + 1), "missed", None)
     return _add(tables, moved, at)
 
 

@@ -38,17 +38,17 @@ PAGES_SPARE = 256
 """A filter forgets its pages once it remembers this many that are gone."""
 
 
-def matches(selection: Selection, position: int, one: Played) -> bool:
+def matches(selection: Selection, position: int, played: Played) -> bool:
     """Whether an item meets every condition of a selection."""
-    origin = one.origin
+    origin = played.origin
     return (
         selection.first <= position
         and (selection.end is None or position < selection.end)
-        and one.wall_ms >= selection.since_wall_ms
+        and played.wall_ms >= selection.since_wall_ms
         and selection.node in ("", origin.node.lower())
         and selection.item in ("", origin.work_id.lower())
         and is_player(selection, origin.generation, origin.version)
-        and (not selection.file or any(sha256 == selection.file for sha256, _ in one.files))
+        and (not selection.file or any(sha256 == selection.file for sha256, _ in played.files))
     )
 
 
@@ -88,13 +88,13 @@ class Filter:
         """By number: the page's items when it was examined, and the result."""
         self.volumes: dict[int, bool] = {}
         """By number: the result of ``volumes.is_all_excluded``."""
-        for one in self.selections:
-            if one.file or one.item:
-                self._named.setdefault(one.file or one.item.encode(), []).append(one)
-            elif one.node:
-                self._by_node.setdefault(one.node, []).append(one)
+        for rule in self.selections:
+            if rule.file or rule.item:
+                self._named.setdefault(rule.file or rule.item.encode(), []).append(rule)
+            elif rule.node:
+                self._by_node.setdefault(rule.node, []).append(rule)
             else:
-                self._others.append(one)
+                self._others.append(rule)
         self._named_first = min((one.first for some in self._named.values() for one in some), default=None)
         self._has_positions = any(map(is_by_position, self._others))
         self._has_items = any(one.item and not one.file for one in self.selections)
@@ -126,14 +126,14 @@ class Filter:
         if after is not None and max(after) < TOTAL_MAX and self._covers(page, after.items):
             return Excluded(b"\x01" * (after.items - first), after.since(page.before))
         summary = summary_of(page) if self._by_node or self._others else Summary()
-        found, count = self._by_origin(summary, first), len(summary.node_numbers)
-        if found is None or self._may_be_named(page, after) or (self._has_positions and not page.origins):
+        matched, count = self._by_origin(summary, first), len(summary.node_numbers)
+        if matched is None or self._may_be_named(page, after) or (self._has_positions and not page.origins):
             items = list(enumerate(items_of(page), first))
-            found, count = {position - first for position, one in items if self.excludes(position, one)}, len(items)
-        if not found:
+            matched, count = {position - first for position, one in items if self.excludes(position, one)}, len(items)
+        if not matched:
             return NOTHING
         flags = bytearray(count)
-        for number in found:
+        for number in matched:
             flags[number] = 1
         return Excluded(bytes(flags), totals_of(page, flags))
 
@@ -165,24 +165,27 @@ class Filter:
 
     def _by_origin(self, summary: Summary, first: int) -> set[int] | None:
         """The numbers of the items that are excluded by their origin; None if that depends on their times."""
-        count, found = len(summary.node_numbers), set[int]()
+        count, matched = len(summary.node_numbers), set[int]()
         candidates: list[tuple[Selection, int | None]] = [(one, None) for one in self._others]
         for node, name in enumerate(summary.nodes if self._by_node else ()):
             if (of_node := self._by_node.get(name.lower())) is not None:
                 candidates += [(one, node) for one in of_node]
-        for one, own in candidates:
-            if one.since_wall_ms > summary.newest_wall_ms:
+        for rule, own in candidates:
+            if rule.since_wall_ms > summary.newest_wall_ms:
                 continue
-            players = [place for place, player in enumerate(summary.players) if is_player(one, *player[1:])]
+            players = [place for place, player in enumerate(summary.players) if is_player(rule, *player[1:])]
             if not players:
                 continue
-            if one.since_wall_ms > summary.oldest_wall_ms:
+            if rule.since_wall_ms > summary.oldest_wall_ms:
                 return None
-            start, stop = max(0, one.first - first), count if one.end is None else max(0, min(count, one.end - first))
+            start, stop = (
+                max(0, rule.first - first),
+                count if rule.end is None else max(0, min(count, rule.end - first)),
+            )
             numbers = range(start, stop) if own is None else _places(summary.node_numbers, own, start, stop)
             is_any = len(players) == len(summary.players)
-            found.update(numbers if is_any else (each for each in numbers if summary.player_numbers[each] in players))
-        return found
+            matched.update(numbers if is_any else (each for each in numbers if summary.player_numbers[each] in players))
+        return matched
 
 
 class FreshFilter(Filter):

@@ -68,13 +68,13 @@ def measure(tables: TrainingTables, training: Item, model: bytes) -> Lag | None:
             games_by_lag[lag] = games
         if not games_by_model:
             break
-    known = min(window.totals.games, sum(games_by_lag.values()))
+    dated = min(window.totals.games, sum(games_by_lag.values()))
     return Lag(
-        games=known,
+        games=dated,
         total=min(TOTAL_MAX, sum(lag * games for lag, games in games_by_lag.items())),
         most=max(games_by_lag, default=0),
-        fresh_games=min(known, games_by_lag.get(0, 0)),
-        unknown_games=window.totals.games - known,
+        fresh_games=min(dated, games_by_lag.get(0, 0)),
+        unknown_games=window.totals.games - dated,
     )
 
 

@@ -153,16 +153,16 @@ def takes(page: GamesPageRecord, one: Played) -> bool:
     return len(summary_of(page).node_numbers) < SUMMARY_ITEMS_MAX if page.origins else one.origin == UNKNOWN
 
 
-def with_item(page: GamesPageRecord, one: Played) -> GamesPageRecord:
-    origin = one.origin
+def with_item(page: GamesPageRecord, played: Played) -> GamesPageRecord:
+    origin = played.origin
     if not page.origins and origin == UNKNOWN:
-        return replace(page, items=page.items + msgpack.packb(one[:4]))
+        return replace(page, items=page.items + msgpack.packb(played[:4]))
     known = summary_of(page)
     nodes, node = _numbered(known.nodes, origin.node)
     players, player = _numbered(known.players, (origin.model, origin.generation, origin.version))
-    oldest_ms = known.oldest_wall_ms if page.origins else one.wall_ms
-    summary = (one.wall_ms, oldest_ms, nodes, players, known.node_numbers + node, known.player_numbers + player)
-    row: tuple[Any, ...] = (*one[:4], origin.work_id)
+    oldest_ms = known.oldest_wall_ms if page.origins else played.wall_ms
+    summary = (played.wall_ms, oldest_ms, nodes, players, known.node_numbers + node, known.player_numbers + player)
+    row: tuple[Any, ...] = (*played[:4], origin.work_id)
     if origin.opponent:
         row += (sha256_of(origin.opponent) or origin.opponent,)
     return replace(page, items=page.items + msgpack.packb(row), origins=msgpack.packb(summary))

@@ -15,7 +15,7 @@ MIXING_SHOWN_MS = 86_400_000
 def trainers_of(tables: TrainingTables, key: str) -> list[str]:
     """The ids of the key's unfinished loops and training campaigns, oldest first."""
     campaigns = (tables.campaigns[name] for name in tables.indexes.rules.get(RunKey.of(key).variant, ()))
-    found = [
+    trainers = [
         *((one.created_wall_ms, name) for name, one in tables.loops.items() if one.key == key and not one.has_ended),
         *(
             (one.created_wall_ms, one.campaign_id)
@@ -23,7 +23,7 @@ def trainers_of(tables: TrainingTables, key: str) -> list[str]:
             if key_of(one.order) == key and not one.order.loop
         ),
     ]
-    return [name for _, name in sorted(found)]
+    return [name for _, name in sorted(trainers)]
 
 
 def trainer_of(tables: TrainingTables, item: Item) -> str:

@@ -120,17 +120,17 @@ def sealable_end(tables: TrainingTables, dataset: DatasetRecord, needed_from: in
 def concerning(volume: VolumeRecord, selections: Iterable[Selection]) -> list[Selection]:
     """Those of the selections that may match an item of the volume."""
     first, end = volume.before.items, volume.after.items
-    found = [
+    relevant = [
         one
         for one in selections
         if one.first < end and (one.end is None or one.end > first) and one.since_wall_ms <= volume.newest_wall_ms
     ]
-    if not found or not volume.summary:
-        return found
+    if not relevant or not volume.summary:
+        return relevant
     nodes, players = _decode_summary(volume.summary)
     return [
         one
-        for one in found
+        for one in relevant
         if (not one.node or one.node in nodes) and any(is_player(one, *player[:2]) for player in players)
     ]
 
@@ -141,15 +141,15 @@ def selected_in(volume: VolumeRecord, selections: Sequence[Selection]) -> Totals
         return None if selections else Totals()
     nodes, players = _decode_summary(volume.summary)
     of_nodes, of_players, is_exact = set[str](), set[int](), True
-    for one in selections:
-        own = {place for place, player in enumerate(players) if is_player(one, *player[:2])}
-        is_whole = one.first <= volume.before.items and (one.end is None or one.end >= volume.after.items)
-        if one.file or one.item or not is_whole or one.since_wall_ms > volume.oldest_wall_ms:
+    for rule in selections:
+        own = {place for place, player in enumerate(players) if is_player(rule, *player[:2])}
+        is_whole = rule.first <= volume.before.items and (rule.end is None or rule.end >= volume.after.items)
+        if rule.file or rule.item or not is_whole or rule.since_wall_ms > volume.oldest_wall_ms:
             is_exact = False
-        elif not one.node:
+        elif not rule.node:
             of_players |= own
         elif len(own) == len(players):
-            of_nodes.add(one.node)
+            of_nodes.add(rule.node)
         else:
             is_exact = False
     if len(of_players) == len(players) or of_nodes >= nodes.keys():

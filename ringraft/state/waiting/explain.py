@@ -104,13 +104,13 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
     fair-share order counts as Ready. After ``NODE_CHECKS_MAX`` checks of workers, the remaining items are assumed to
     have a free worker.
     """
-    found = dict.fromkeys(REASON_ORDER[1:], 0)
+    counts = dict.fromkeys(REASON_ORDER[1:], 0)
     substates = {NOT_BEFORE: "NotBefore", RETRY_BACKOFF: "RetryBackoff", WorkState.BLOCKED.value: "DependencyWait"}
     for (work_type, substate), count in tables.indexes.counts.items():
         if work_type in tables.paused and (substate in substates or substate == READY):
-            found["QueuePaused"] += count
+            counts["QueuePaused"] += count
         elif substate in substates:
-            found[substates[substate]] += count
+            counts[substates[substate]] += count
     checks_left, free = NODE_CHECKS_MAX, Counter[ClassKey]()
     reserved = {name: one.queue.shape for one in tables.logged_reservations for name in one.workers}
     for key, shape in tables.indexes.shapes.items():
@@ -129,14 +129,14 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
         if code is None:
             free[class_of_shape(key)] += len(shape.ready)
         else:
-            found[code] += len(shape.ready)
+            counts[code] += len(shape.ready)
     if free:
         first = min(free, key=lambda key: due_at(tables, key))
-        found["Ready"] += 1
-        found["LowerPriority"] += free.pop(first) - 1
-        found["FairShare"] += free.total()
-    found["NoMatchingWorker"] += len(unmet_campaigns(tables))
-    return found
+        counts["Ready"] += 1
+        counts["LowerPriority"] += free.pop(first) - 1
+        counts["FairShare"] += free.total()
+    counts["NoMatchingWorker"] += len(unmet_campaigns(tables))
+    return counts
 
 
 def _blocked_by(
@@ -161,13 +161,13 @@ def _blocked_by(
     return "QuotaExceeded" if codes & {LEASES, NODE_LIMIT} else "WorkersUnhealthy", examined
 
 
-def why(tables: Tables, one: Item, unhealthy: UnhealthyWorkers, standing: Standing) -> Why:
+def why(tables: Tables, item: Item, unhealthy: UnhealthyWorkers, standing: Standing) -> Why:
     """The reasons why an item is waiting, in the order of ``REASON_ORDER``, and why each worker would not get it.
 
     A leased item has a reason only while its worker is down or cannot go on. Ready is never combined with another one.
     """
-    is_waiting = one.state in (WorkState.PENDING, WorkState.BLOCKED)
-    rejections = _rejections(tables, one, unhealthy) if is_waiting else {}
+    is_waiting = item.state in (WorkState.PENDING, WorkState.BLOCKED)
+    rejections = _rejections(tables, item, unhealthy) if is_waiting else {}
     for name, code in standing.rejections.items():
         if name in tables.nodes:
             rejections.setdefault(tables.nodes[name].node_id, code)
@@ -175,45 +175,45 @@ def why(tables: Tables, one: Item, unhealthy: UnhealthyWorkers, standing: Standi
         node for node in tables.nodes.values() if node.is_worker and rejections.get(node.node_id) in (None, *TEMPORARY)
     ]
     serving = [node for node in fitting if rejections.get(node.node_id) not in (DOWN, DRAINING)]
-    position = _position(tables, one, serving or fitting) if one.is_ready else None
-    reasons = list(_reasons(tables, one, rejections, unhealthy, standing))
+    position = _position(tables, item, serving or fitting) if item.is_ready else None
+    reasons = list(_reasons(tables, item, rejections, unhealthy, standing))
     is_full = standing.is_full
-    if one.is_ready:
+    if item.is_ready:
         competitors = standing.ahead
         is_explained = any(code != "QuotaExceeded" for code, _ in reasons)
-        of_gang = list(_gang_reasons(one, standing, is_explained=is_explained))
+        of_gang = list(_gang_reasons(item, standing, is_explained=is_explained))
         of_turn = of_gang
         # If no worker can run the item, other items are not why it waits. Without any worker, their order is known.
         obstacles = ("Unsatisfiable", "NoMatchingWorker") if rejections else ("Unsatisfiable",)
         if all(code not in obstacles for code, _ in reasons):
-            of_turn = [*_turn_reasons(one, competitors), *of_gang, *_order_reasons(position)]
+            of_turn = [*_turn_reasons(item, competitors), *of_gang, *_order_reasons(position)]
         if is_full and of_turn and not reasons and not of_gang:
             code, detail = of_turn[0]
             of_turn[0] = code, f"{detail}; {standing.why}"
         reasons += of_turn
-        reasons += () if position != 0 else _campaign_reasons(tables, one, fitting)
-    if one.wake_log_ms is not None:
-        spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are used"
-        if one.grant is not None and one.grant.verdict == PREEMPTED:
+        reasons += () if position != 0 else _campaign_reasons(tables, item, fitting)
+    if item.wake_log_ms is not None:
+        spent = f"{item.attempt} of {item.spec.new.max_attempts} attempts are used"
+        if item.grant is not None and item.grant.verdict == PREEMPTED:
             spent = "it was preempted, and programs that are still saving put the next attempt off"
-        elif one.grant is not None and one.grant.verdict == "timeout":
+        elif item.grant is not None and item.grant.verdict == "timeout":
             spent += ", and a program that is still saving puts the next one off"
-        elif one.grant is not None and may_have_savers(tables, one):
+        elif item.grant is not None and may_have_savers(tables, item):
             spent += ", and the gang's other programs must first hear of its end, and save"
-        reasons.append(("RetryBackoff", f"{spent}; the next attempt can start at {rfc3339(one.wake_wall_ms)}"))
-    if not reasons and is_waiting and is_for_leader(one.spec):
-        reasons.append(("Ready", one.error or "it is next: the leader computes this step"))
+        reasons.append(("RetryBackoff", f"{spent}; the next attempt can start at {rfc3339(item.wake_wall_ms)}"))
+    if not reasons and is_waiting and is_for_leader(item.spec):
+        reasons.append(("Ready", item.error or "it is next: the leader computes this step"))
     elif not reasons and is_waiting:
         detail = "it is next: the first suitable worker with a free slot gets it"
         reasons.append(
             ("Ready", f"it is next among its submitter's work of this kind; {standing.why}" if is_full else detail)
         )
-    if one.spec.shape.target_node:
-        advice = f"add it again {'without a' if one.spec.shape.gang_size > 1 else 'with another'} target_node"
+    if item.spec.shape.target_node:
+        advice = f"add it again {'without a' if item.spec.shape.gang_size > 1 else 'with another'} target_node"
         reasons = [(code, MORE_WORKERS.sub(advice, why)) for code, why in reasons]
     return {
-        "work_id": one.spec.work_id,
-        "state": one.state.value,
+        "work_id": item.spec.work_id,
+        "state": item.state.value,
         "reasons": [{"code": code, "detail": detail} for code, detail in reasons],
         "rejections": rejections,
         "position": position,
@@ -222,67 +222,67 @@ def why(tables: Tables, one: Item, unhealthy: UnhealthyWorkers, standing: Standi
 
 
 def _reasons(
-    tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers, standing: Standing
+    tables: Tables, item: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers, standing: Standing
 ) -> Iterator[Reason]:
     """The reasons that do not depend on other waiting items."""
-    if one.state in FINAL:
-        yield "Deactivated", f"it is {one.state.value}" + (f": {one.error}" if one.error else "")
-    yield from _silence_reasons(tables, one)
-    if one.waiting:
-        yield "WorkerWait", f"its worker is {one.waiting}"
-    if one.state in FINAL or one.state in LEASED:
+    if item.state in FINAL:
+        yield "Deactivated", f"it is {item.state.value}" + (f": {item.error}" if item.error else "")
+    yield from _silence_reasons(tables, item)
+    if item.waiting:
+        yield "WorkerWait", f"its worker is {item.waiting}"
+    if item.state in FINAL or item.state in LEASED:
         return
-    fault = tables.faults.get(one.spec.shape.type_and_variant)
+    fault = tables.faults.get(item.spec.shape.type_and_variant)
     if fault is not None and fault.since_wall_ms is not None:
         message = f"{fault.work_type}/{fault.class_key} is in quarantine since {rfc3339(fault.since_wall_ms)}"
         message += f": it failed quickly on {listed(fault.nodes)}"
         yield "Held", f"{message}; fix the cause that ringraft status names, and release the quarantine"
-    paused = tables.paused.get(one.spec.new.work_type)
+    paused = tables.paused.get(item.spec.new.work_type)
     if paused is not None:
         message = f"the work type {paused.work_type} is paused since {rfc3339(paused.since_wall_ms)}"
         yield "QueuePaused", f"{message}: {paused.why or 'resume it'}"
-    held_until_ms = _held_until_wall_ms(tables, one)
-    loop = loop_of(tables, one)
-    if loop is not None and loop.state == PAUSED and one.wake_wall_ms in (HELD_WALL_MS, FOR_LEADER_WALL_MS):
+    held_until_ms = _held_until_wall_ms(tables, item)
+    loop = loop_of(tables, item)
+    if loop is not None and loop.state == PAUSED and item.wake_wall_ms in (HELD_WALL_MS, FOR_LEADER_WALL_MS):
         yield "QueuePaused", f"its loop {loop.loop_id} is paused: resume it"
     elif loop is not None and loop.is_backing_off:
         yield "RetryBackoff", f"its loop {loop.loop_id} waits: {split_quote(why_delayed(tables, loop) or '')[0]}"
     elif held_until_ms is not None:
         yield "NotBefore", f"it waits until {rfc3339(held_until_ms)}"
-    if one.state is WorkState.BLOCKED:
-        yield from _dependency_reasons(tables, one)
-    if is_for_leader(one.spec):
+    if item.state is WorkState.BLOCKED:
+        yield from _dependency_reasons(tables, item)
+    if is_for_leader(item.spec):
         return
-    of_workers = list(_worker_reasons(tables, one, rejections, unhealthy, standing))
+    of_workers = list(_worker_reasons(tables, item, rejections, unhealthy, standing))
     if KEPT in standing.rejections.values():
         of_workers = [("WorkersBusy", standing.why)]
-    if (holder := state_holder(tables, one.spec.shape)) is not None:
+    if (holder := state_holder(tables, item.spec.shape)) is not None:
         message = f"it waits for the trainer's state, which {tables.items[holder].spec.work_id} has"
         yield "DependencyWait", f"{message}: trainings that share a state run one at a time"
-    if has_leases(tables, one.spec.shape):
+    if has_leases(tables, item.spec.shape):
         yield from of_workers
         return
     hidden = ["QuotaExceeded", "GangWait"]
-    if max(1, one.spec.shape.gang_size) > (share_of(tables, one.spec.submitter, "leases") or 0):
+    if max(1, item.spec.shape.gang_size) > (share_of(tables, item.spec.submitter, "leases") or 0):
         hidden.append("WorkersBusy")
     yield from (reason for reason in of_workers if reason[0] not in hidden)
-    yield "QuotaExceeded", _lease_reason(tables, one, standing.why if standing.is_making_room else "")
+    yield "QuotaExceeded", _lease_reason(tables, item, standing.why if standing.is_making_room else "")
 
 
-def _lease_reason(tables: Tables, one: Item, next_lease: str) -> str:
+def _lease_reason(tables: Tables, item: Item, next_lease: str) -> str:
     """Explain that the item's submitter has too few leases left in its quota."""
-    shape, whose = one.spec.shape, one.spec.submitter or OPERATOR
-    most, size = share_of(tables, one.spec.submitter, "leases") or 0, shape.gang_size
+    shape, whose = item.spec.shape, item.spec.submitter or OPERATOR
+    most, size = share_of(tables, item.spec.submitter, "leases") or 0, shape.gang_size
     message = f"{whose} has a quota of {most} {'lease' if most == 1 else 'leases'}"
     if size > most:
         return f"{message}, but the item needs {size}: raise the quota"
     if not most:
         return f"{message}: raise the quota"
-    if (held := tables.indexes.leased_of.get(one.spec.submitter, 0)) > most:
+    if (held := tables.indexes.leased_of.get(item.spec.submitter, 0)) > most:
         advice = next_lease or f"wait for {held - most + max(1, size)} of them to be freed"
         return f"{message}, and holds {held}: {advice}, or raise the quota"
     if size > 1:
-        left = max(0, leases_left(tables, one.spec.submitter, shape))
+        left = max(0, leases_left(tables, item.spec.submitter, shape))
         advice = next_lease or "wait for other items to end"
         return f"{message} with {left} free, but the item needs {size}: {advice}, or raise the quota"
     return f"{message}, all in use: {next_lease or 'wait for one to end'}, or raise the quota"
@@ -296,17 +296,17 @@ def _held_until_wall_ms(tables: Tables, one: Item) -> int | None:
     return not_before_ms if not_before_ms is not None and not_before_ms > tables.wall_ms else None
 
 
-def _dependency_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
+def _dependency_reasons(tables: Tables, item: Item) -> Iterator[Reason]:
     waits: list[str] = []
     broken: list[str] = []
-    for name in one.spec.dependencies:
-        dependency = tables.dependency(one.spec, name)
+    for name in item.spec.dependencies:
+        dependency = tables.dependency(item.spec, name)
         if dependency is None or dependency.state is WorkState.COMPLETED:
             continue
         message = f"{dependency.spec.work_id} ({dependency.state.value})"
         if dependency.state not in FINAL:
             waits.append(message)
-        elif one.spec.new.on_dependency_failure != "run":
+        elif item.spec.new.on_dependency_failure != "run":
             broken.append(message)
     if waits:
         yield "DependencyWait", f"it waits for {', '.join(waits)}"
@@ -317,42 +317,42 @@ def _dependency_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
 
 
 def _worker_reasons(
-    tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers, standing: Standing
+    tables: Tables, item: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers, standing: Standing
 ) -> Iterator[Reason]:
     """The reason why no registered worker can take the item now, if there is one."""
     workers = [node for node in tables.nodes.values() if node.is_worker]
     of_pools = "; ringraft pool list shows whether a pool rents such a machine" if tables.pools else ""
-    if one.spec.shape.gang_size and any(rejections.get(node.node_id) in (None, *TEMPORARY) for node in workers):
-        if (why := unsatisfiable_because(tables, one.spec.shape)) is not None:
+    if item.spec.shape.gang_size and any(rejections.get(node.node_id) in (None, *TEMPORARY) for node in workers):
+        if (why := unsatisfiable_because(tables, item.spec.shape)) is not None:
             yield "Unsatisfiable", f"{why}: start more workers{of_pools}"
             return
     if any(rejections.get(node.node_id) in (None, STATE_TAKEN) for node in workers):
         return
-    new, codes = one.spec.new, set(rejections.values())
+    new, codes = item.spec.new, set(rejections.values())
     if not workers:
         advice = "ringraft pool list shows whether a pool rents one" if tables.pools else "start one"
         yield "NoMatchingWorker", f"no worker is registered yet: {advice}"
-    elif (why := why_no_worker(one.spec.shape, len(workers), codes, tables.version)) is not None:
+    elif (why := why_no_worker(item.spec.shape, len(workers), codes, tables.version)) is not None:
         yield "NoMatchingWorker", why
     elif codes == {"work_type"}:
         message = f"none of the {len(workers)} registered workers offers {new.work_type}"
         yield "NoMatchingWorker", f"{message}: start one that has an executor for it"
     elif codes <= UNOFFERED:
         advice = "set worker.allow_code: true on one" if NO_CODE in codes else "add the game, or declare an executor"
-        yield "NoMatchingWorker", f"{unsatisfiable_because(tables, one.spec.shape)}: {advice}"
+        yield "NoMatchingWorker", f"{unsatisfiable_because(tables, item.spec.shape)}: {advice}"
     elif codes <= {"work_type", "target_node"}:
         message = f"its target_node {new.target_node} is not registered as a worker that offers {new.work_type}"
         advice = "give it an executor for that" if str(new.target_node).lower() in tables.nodes else "start that node"
         yield "Unsatisfiable", f"{message}: {advice}, or add the item with another target_node"
     elif TOO_OLD in codes and not codes & TEMPORARY:
         older = [node_id for node_id, code in rejections.items() if code == TOO_OLD]
-        release = max(FIRST_WITH_STATES, release_needed(tables, one.spec.shape))
+        release = max(FIRST_WITH_STATES, release_needed(tables, item.spec.shape))
         yield (
             "NoMatchingWorker",
             f"{'its game' if new.game else 'it'} needs release 0.{release} or later: upgrade {listed(older)}",
         )
     elif not codes & TEMPORARY:
-        message = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
+        message = unsatisfiable_because(tables, item.spec.shape) or "no registered worker can run it"
         yield "Unsatisfiable", f"{message}: start a suitable worker, or add the item with other requirements{of_pools}"
     elif codes & {BUSY, RESERVED}:
         yield "WorkersBusy", standing.why
@@ -474,13 +474,13 @@ def out_of_service(tables: Tables, node_id: str | None = None) -> list[OutOfServ
     ]
 
 
-def capable_workers(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> list[CapableWorker]:
+def capable_workers(tables: Tables, item: Item, unhealthy: UnhealthyWorkers) -> list[CapableWorker]:
     """The workers that could run the item now or after their current work, each with its number of leases."""
     return [
         {"node_id": node.node_id, "leases": len(tables.indexes.leases.get(name, ()))}
         for name, node in sorted(tables.nodes.items())
         if node.is_worker
-        and _rejection(tables, one.spec.shape, node, unhealthy) in (None, LEASES, NODE_LIMIT, BUSY, STATE_TAKEN)
+        and _rejection(tables, item.spec.shape, node, unhealthy) in (None, LEASES, NODE_LIMIT, BUSY, STATE_TAKEN)
     ]
 
 
@@ -524,7 +524,7 @@ def _is_too_large(tables: Tables, gang: ShapeKey) -> bool:
     return len(workers) < gang.gang_size or (quota is not None and quota < gang.gang_size)
 
 
-def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
+def _position(tables: Tables, item: Item, fitting: Sequence[NodeRecord]) -> int | None:
     """The number of ready items of the same work type, variant and submitter that go first.
 
     Returns None above ``POSITION_SCAN_MAX``.
@@ -532,15 +532,15 @@ def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int |
     Only items that one of the ``fitting`` workers can run are counted. If ``fitting`` is empty or checking would
     exceed ``PAIR_CHECKS_MAX``, all items are counted. The scheduler gives out GPUs before CPUs.
     """
-    own = sort_key(one)
-    shapes = tables.indexes.classes[class_of_shape(one.spec.shape)].shapes
+    own = sort_key(item)
+    shapes = tables.indexes.classes[class_of_shape(item.spec.shape)].shapes
     do_ask = 0 < len(fitting) * len(shapes) <= PAIR_CHECKS_MAX
-    goes_before_cpu_work = need_of(one.spec.new.requirements).gpus > 0
+    goes_before_cpu_work = need_of(item.spec.new.requirements).gpus > 0
     ahead = 0
     for key, shape in shapes.items():
         if do_ask and not can_take(tables, key, fitting):
             continue
-        if key.gang_size and key != one.spec.shape and _is_too_large(tables, key):
+        if key.gang_size and key != item.spec.shape and _is_too_large(tables, key):
             continue
         if goes_before_cpu_work and not need_of(tables.requirements_of(key)).gpus:
             continue

@@ -56,10 +56,10 @@ def unmet_demands(tables: Tables) -> list[Demand]:
                 "detail": reason,
             }
             of_all_submitters.setdefault(key._replace(submitter=""), demand)["count"] += len(shape.ready)
-    found = list(of_all_submitters.values())
+    demands = list(of_all_submitters.values())
     for campaign in unmet_campaigns(tables):
         order = campaign.order
-        found.append(
+        demands.append(
             {
                 "work_type": order.work_type,
                 "config": order.class_key,
@@ -70,5 +70,5 @@ def unmet_demands(tables: Tables) -> list[Demand]:
                 "detail": f"campaign {campaign.campaign_id}: {unsatisfiable_because(tables, shape_of(tables, order))}",
             }
         )
-    found.sort(key=lambda demand: (-demand["count"], demand["work_type"], demand["config"]))
-    return found[:DEMANDS_MAX]
+    demands.sort(key=lambda demand: (-demand["count"], demand["work_type"], demand["config"]))
+    return demands[:DEMANDS_MAX]

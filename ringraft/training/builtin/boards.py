@@ -52,14 +52,14 @@ BOARDS: Final = {
 
 def board(board_type: str, num_players: int | None, params: Mapping[str, Any] | None = None) -> Board | str:
     """Return the built-in game, or an error message."""
-    known = BOARDS.get(board_type)
-    if known is not None and num_players not in (None, known.players):
-        return f"board_type {board_type} is for {known.players} players, not {num_players}"
-    if known is not None and not params:
-        return known
+    preset = BOARDS.get(board_type)
+    if preset is not None and num_players not in (None, preset.players):
+        return f"board_type {board_type} is for {preset.players} players, not {num_players}"
+    if preset is not None and not params:
+        return preset
     game = openspiel.catalog().get(board_type)
-    if game is None and known is not None:
-        return f"params: board_type {board_type} has no parameters; use board_type {known.game.partition('(')[0]}"
+    if game is None and preset is not None:
+        return f"params: board_type {board_type} has no parameters; use board_type {preset.game.partition('(')[0]}"
     if game is None:
         near = nearest(board_type.lower(), [*BOARDS, *openspiel.playable()])
         return f"board_type {shown(board_type)} is not a built-in game" + (f"; did you mean {near!r}?" if near else "")

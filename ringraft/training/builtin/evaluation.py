@@ -146,14 +146,14 @@ def finish(game: Any, bots: Sequence[Any], draws: random.Random, opening_moves: 
     """Play a whole game. ``draws`` decides the opening and all chance events."""
     state = game.new_initial_state()
     moves = _play_opening(state, draws, opening_moves)
-    position, known = str(state), len(state.history())
+    position, opening_length = str(state), len(state.history())
     while not state.is_terminal():
         if state.is_chance_node():
             state.apply_action(chance_action(state, draws))
         else:
             state.apply_action(bots[state.current_player()].step(state))
             moves += 1
-    return Played(list(state.returns()), moves, hash((position, *state.history()[known:])), state.history())
+    return Played(list(state.returns()), moves, hash((position, *state.history()[opening_length:])), state.history())
 
 
 def _play_opening(state: Any, draws: random.Random, wanted: int | None) -> int:

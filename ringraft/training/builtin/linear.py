@@ -27,14 +27,14 @@ BASELINE: Final = (4.0, 1.5, 0.3, -4.0, -1.5, -0.3, 0.5, -0.5)
 
 def _lines() -> npt.NDArray[np.intp]:
     """Return the cells of every possible four-in-a-row, as indexes into the flat board."""
-    found = []
+    lines = []
     for row in range(ROWS):
         for column in range(COLUMNS):
             for down, right in ((0, 1), (1, 0), (1, 1), (1, -1)):
                 cells = [(row + step * down, column + step * right) for step in range(4)]
                 if all(0 <= r < ROWS and 0 <= c < COLUMNS for r, c in cells):
-                    found.append([r * COLUMNS + c for r, c in cells])
-    return np.asarray(found, dtype=np.intp)
+                    lines.append([r * COLUMNS + c for r, c in cells])
+    return np.asarray(lines, dtype=np.intp)
 
 
 LINES: Final = _lines()

@@ -216,22 +216,22 @@ def read(of: Board, path: Path) -> Positions:
     scale = 1.0 if "return_scale" in arrays else return_scale(game)
     try:
         count = len(arrays["player"])
-        found = Positions(
+        data = Positions(
             arrays["observation"].reshape(count, -1),
             arrays["player"],
             arrays["policy"],
             arrays["legal"],
             arrays["returns"][arrays["game"]].astype(np.float32) / np.float32(scale),
         )
-        shapes = (found.observation.shape[1], found.policy.shape[1], found.returns.shape[1])
+        shapes = (data.observation.shape[1], data.policy.shape[1], data.returns.shape[1])
     except (KeyError, ValueError, IndexError, TypeError) as fault:
         raise FileDamaged(f"file {path.name} holds no games: {fault!r}") from fault
     wanted = (game.observation_tensor_size(), game.num_distinct_actions(), of.players)
-    if shapes != wanted or found.legal.shape != found.policy.shape or not 0 <= np.max(found.player) < of.players:
+    if shapes != wanted or data.legal.shape != data.policy.shape or not 0 <= np.max(data.player) < of.players:
         raise FileDamaged(
             f"file {path.name} is not from {of.name}: its (inputs, actions, players) are {shapes}, not {wanted}"
         )
-    return found
+    return data
 
 
 def result(

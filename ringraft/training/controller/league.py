@@ -216,7 +216,7 @@ def _earlier_members(tables: Tables, best: LeagueMember, promoted: set[bytes | N
     if _config_of(tables, best.run).model in (ancestor.model for ancestor in ancestors):
         promoted = set()  # They count only in a loop whose models have yet to beat the run's best one.
     were_best: dict[str, set[bytes]] = {}
-    found: dict[bytes, GenerationRecord] = {}
+    by_model: dict[bytes, GenerationRecord] = {}
     for ancestor in ancestors:
         if ancestor.key not in were_best:
             config = _config_of(tables, ancestor.key)
@@ -224,9 +224,9 @@ def _earlier_members(tables: Tables, best: LeagueMember, promoted: set[bytes | N
             were_best[ancestor.key] = deleted_league_members(tables) if is_deleted else {config.model, *config.former}
         is_abandoned = ancestor.key == best.run and generations.is_abandoned(tables, best.run, ancestor.number)
         if (ancestor.model in were_best[ancestor.key] or ancestor.model in promoted) and not is_abandoned:
-            found.setdefault(ancestor.model, ancestor)
-    found.pop(sha256_of(best.agent) or b"", None)
-    chosen = heapq.nsmallest(size, found.values(), key=lambda ancestor: spread(ancestor.number))
+            by_model.setdefault(ancestor.model, ancestor)
+    by_model.pop(sha256_of(best.agent) or b"", None)
+    chosen = heapq.nsmallest(size, by_model.values(), key=lambda ancestor: spread(ancestor.number))
     return [
         LeagueMember(MemberKind.EARLIER, ancestor.model.hex(), run=ancestor.key, generation=ancestor.number)
         for ancestor in sorted(chosen, key=lambda ancestor: -ancestor.number)

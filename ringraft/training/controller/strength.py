@@ -35,7 +35,7 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
     elos = {one.number: line.rated[one.model.hex()].elo for one in rated}
     agents = [line.rated[generation.model.hex()].model for generation in rated]
     scale = decline.draw_scale(_games_against_peak(line, agents))
-    found = decline.assess(list(elos.values()), scale)
+    trend = decline.assess(list(elos.values()), scale)
     bests = _bests(tables, key, line, rated[-1].number)
     # A gate may reject every model for a long time after an accepted fall.
     peers = [one for one in bests.values() if one.number in elos] or rated
@@ -44,16 +44,16 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
     strength = Strength(
         rated[-1].number,
         _strongest(tables, key, peers, elos),
-        found.is_suspect,
-        found.is_level,
+        trend.is_suspect,
+        trend.is_level,
         tuple(sorted(opponents[agent] for agent in distant)),
         _plateau_since(tables, key, line.findings),
         accepted=start,
     )
-    strength = _with_trends(strength, found, line)
+    strength = _with_trends(strength, trend, line)
     lead = round(1_000_000 * points.largest_lead(line.ratings, agents))
     strength = replace(strength, lead_millionths=min(lead, LEAD_MILLIONTHS_MAX))
-    if found.is_suspect and _has_lost_few_points(line, agents, found.peak_elo, strength.lead_points):
+    if trend.is_suspect and _has_lost_few_points(line, agents, trend.peak_elo, strength.lead_points):
         strength = replace(strength, is_suspect=False)
     baseline = bests.get(line.findings.baseline or "")
     strength = replace(
@@ -69,7 +69,7 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
     if strength.opponents_from:
         # Behind a gate, the only best model near the peak may be an outlier far above it.
         earlier += [number for number in elos if strength.opponents_from <= number < suspects[-1]]
-    reference = min(earlier, key=lambda number: abs(elos[number] - found.peak_elo))
+    reference = min(earlier, key=lambda number: abs(elos[number] - trend.peak_elo))
     return replace(strength, suspects=tuple(suspects), reference=reference)
 
 

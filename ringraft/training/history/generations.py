@@ -14,23 +14,23 @@ MEAN_DIGITS = 2
 SHARE_DIGITS = 4
 
 
-def generation_view(tables: Tables, one: GenerationRecord) -> Generation:
+def generation_view(tables: Tables, record: GenerationRecord) -> Generation:
     return {
-        "generation": one.number,
-        "model": one.model.hex(),
-        "created_at": rfc3339(one.wall_ms),
-        "work_id": one.work_id or None,
-        "node": one.node_id or None,
-        "version": one.game_version or None,
-        "parent": one.parent_model.hex() if one.parent_model not in (b"", one.model) else None,
-        "parent_generation": one.parent or None,
-        "parent_config": (one.parent_key or one.key) if one.parent else None,
-        "through": "state" if one.is_from_state else "model" if one.parent_model else None,
-        "window": window_view(window) if (window := fixed_window(one)) else None,
-        "lag": None if one.lag is None else _lag_view(one.lag),
-        "has_state": bool(one.state),
-        "can_roll_back": bool(one.state) or not one.has_state,
-        "is_abandoned": generations.is_abandoned(tables, one.key, one.number),
+        "generation": record.number,
+        "model": record.model.hex(),
+        "created_at": rfc3339(record.wall_ms),
+        "work_id": record.work_id or None,
+        "node": record.node_id or None,
+        "version": record.game_version or None,
+        "parent": record.parent_model.hex() if record.parent_model not in (b"", record.model) else None,
+        "parent_generation": record.parent or None,
+        "parent_config": (record.parent_key or record.key) if record.parent else None,
+        "through": "state" if record.is_from_state else "model" if record.parent_model else None,
+        "window": window_view(window) if (window := fixed_window(record)) else None,
+        "lag": None if record.lag is None else _lag_view(record.lag),
+        "has_state": bool(record.state),
+        "can_roll_back": bool(record.state) or not record.has_state,
+        "is_abandoned": generations.is_abandoned(tables, record.key, record.number),
     }
 
 

@@ -271,20 +271,20 @@ class VerdictCache:
 
 def _in_gate(tables: Tables, key: str, newest: Sequence[ModelRow]) -> frozenset[str]:
     """The models whose gates have not ended. ``newest`` are the details of the last trained ones."""
-    found: set[str | None] = set()
+    models: set[str | None] = set()
     for loop in tables.loops.values():
         if loop.key == key and not loop.has_ended:
             step = tables.items.get(loop.step)
-            found |= {entry["model"] for entry in history_of(loop) if entry["promoted"] is None}
-            found.add(None if step is None else unpacked_map(step.spec.new.config).get("candidate"))
+            models |= {entry["model"] for entry in history_of(loop) if entry["promoted"] is None}
+            models.add(None if step is None else unpacked_map(step.spec.new.config).get("candidate"))
     for row in newest:
         step = tables.items.get((row["work_id"] or "").lower())
         for _ in range(GATE_STEPS_MAX):
             if step is None or step.end is None:
                 break
             step = tables.items.get((step.end.then or "").lower())
-        found.add(row["model"] if step is not None and step.end is None else None)
-    return frozenset(filter(None, found))
+        models.add(row["model"] if step is not None and step.end is None else None)
+    return frozenset(filter(None, models))
 
 
 def _line(
@@ -303,13 +303,13 @@ def _line(
     # Models that were trained elsewhere count too: an experiment's if they were its best, the variant's if rated.
     own = _bests(record) if record else set()
     hashes = {one.model: model for model, one in rated.items() if model in own or not (experiment or model in foreign)}
-    known = {hashes[agent]: at_ms for agent, at_ms in ratings.first_seen.items() if agent in hashes}
+    times = {hashes[agent]: at_ms for agent, at_ms in ratings.first_seen.items() if agent in hashes}
     if record is not None and best is not None:
         promoted_ms = record.promoted_wall_ms or now_ms
-        known[best] = min(known.get(best, promoted_ms), promoted_ms) if experiment else known.get(best, promoted_ms)
+        times[best] = min(times.get(best, promoted_ms), promoted_ms) if experiment else times.get(best, promoted_ms)
     for model in older:
-        known.pop(model, None)
-    rows = _numbered(_oldest_first(trained, known), len(older), best)
+        times.pop(model, None)
+    rows = _numbered(_oldest_first(trained, times), len(older), best)
     numbers = {model: number for number, model in enumerate(older, 1)}
     numbers |= {row["model"]: row["generation"] for row in rows}
     return Line(numbers, rows, best, ratings, simulations, rated)
@@ -320,7 +320,7 @@ def _with_recorded(line: Line, tables: Tables, key: str, numbers: Sequence[int],
 
     A model that was only rated here follows them until the next generation takes its number.
     """
-    records = [one for number in numbers if (one := generations.generation(tables, key, number)) is not None]
+    records = [entry for number in numbers if (entry := generations.generation(tables, key, number)) is not None]
     if not records:
         return line
     own = {one.model.hex(): one for one in records}
@@ -329,20 +329,20 @@ def _with_recorded(line: Line, tables: Tables, key: str, numbers: Sequence[int],
     older = {model: at for model, at in line.generations.items() if at < records[0].number and model not in own}
     details = {row["model"]: row for row in line.rows}
     rows = [row for row in line.rows if row["model"] in older]
-    for model, one in list(own.items())[-limit:]:
-        training, origin = details.get(model, UNTRAINED), generation_view(tables, one)
-        rows.append(_RecordedRow({**UNTRAINED, **training, **origin, "at_wall_ms": one.wall_ms}))
+    for model, entry in list(own.items())[-limit:]:
+        training, origin = details.get(model, UNTRAINED), generation_view(tables, entry)
+        rows.append(_RecordedRow({**UNTRAINED, **training, **origin, "at_wall_ms": entry.wall_ms}))
     ranges = generations.ancestry_of(tables, key).abandoned
     abandoned = {model for model, one in own.items() if ranges and generations.is_within(ranges, one.number)}
-    known = older | {model: one.number for model, one in own.items()}
-    guests = (row for row in line.rows if row["model"] not in known and row["at_wall_ms"] >= records[-1].wall_ms)
+    by_model = older | {model: one.number for model, one in own.items()}
+    guests = (row for row in line.rows if row["model"] not in by_model and row["at_wall_ms"] >= records[-1].wall_ms)
     for number, row in enumerate(guests, records[-1].number + 1):
         rows.append(row | {"generation": number})
-        known[row["model"]] = number
-    repeats = [record.number for record in records if known.get(record.model.hex()) != record.number]
+        by_model[row["model"]] = number
+    repeats = [record.number for record in records if by_model.get(record.model.hex()) != record.number]
     return replace(
         line,
-        generations=known,
+        generations=by_model,
         rows=rows,
         abandoned=frozenset(abandoned.difference([line.best])),
         repeats=[number for number in repeats if not generations.is_within(ranges, number)],

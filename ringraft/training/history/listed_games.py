@@ -32,14 +32,14 @@ async def kept_by_version(
     tables: Tables, dataset: DatasetRecord, rules: Sequence[Exclusion], versions: Iterable[int], first: int
 ) -> Counter[int]:
     """The games of each version that the rules do not exclude, among the listed items from position ``first`` on."""
-    found, now = Counter[int](), filter_with(tables, rules)
+    kept, now = Counter[int](), filter_with(tables, rules)
     wider = {version: Filter([*now.selections, Selection(version=version, first=first)]) for version in versions}
     if wider:
         async for page, after in listed_pages(tables, dataset):
             for version in wider.keys() & {player[2] for player in players_of(page)}:
                 more, already = (one.of_page(page, after).totals.games for one in (wider[version], now))
-                found[version] += more - already
-    return +found
+                kept[version] += more - already
+    return +kept
 
 
 async def positions(tables: Tables, dataset: DatasetRecord, rules: Filter) -> AsyncIterator[int]:

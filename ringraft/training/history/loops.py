@@ -280,7 +280,7 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
     is_due = not live and any(one.name == campaign_id(orders[1]) for one in productive_campaigns(tables))
     if (is_due or record.order.train.trainer_plays) and not record.gates:
         is_training = True  # It waits only for a worker.
-    found: LoopReport = {
+    view: LoopReport = {
         "state": "running",
         "num_players": unpacked_map(record.order.play.config).get("num_players"),
         "generation": record.trained - record.gates,
@@ -293,13 +293,13 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
         "campaigns": list(map(campaign_id, orders)),
         "is_held_back": record.state == ACTIVE and is_held_back(tables, orders[0]),
     }
-    if found["is_held_back"] and awaits_first_model(tables, record):
-        found["awaits_first_model"] = True
+    if view["is_held_back"] and awaits_first_model(tables, record):
+        view["awaits_first_model"] = True
     if warning := report.get("warning"):
-        found["warning"] = warning
+        view["warning"] = warning
     if error:
-        found["first_error"] = error
-    return found
+        view["first_error"] = error
+    return view
 
 
 def _waiting_item(tables: Tables, record: LoopRecord) -> Item | None:

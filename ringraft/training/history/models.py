@@ -15,7 +15,7 @@ def model_files(connection: sqlite3.Connection) -> list[str]:
 
 def promoted_models(connection: sqlite3.Connection) -> dict[str, list[bytes]]:
     """By variant: the models that plans promoted and those that they replaced, oldest first."""
-    found: dict[str, dict[bytes, None]] = {}
+    promoted: dict[str, dict[bytes, None]] = {}
     sql = (
         "SELECT body FROM item WHERE work_type = 'plan' AND state = 'COMPLETED' "
         "AND instr(body, CAST('promote' AS BLOB)) ORDER BY finished_wall_ms"
@@ -23,5 +23,5 @@ def promoted_models(connection: sqlite3.Connection) -> dict[str, list[bytes]]:
     for (body,) in connection.execute(sql):
         item = item_of(body)
         if item.end is not None and item.end.result and (promotion := promotion_of(item.end.result)):
-            found.setdefault(item.spec.new.class_key, {}).update(dict.fromkeys(filter(None, reversed(promotion))))
-    return {variant: list(models) for variant, models in found.items()}
+            promoted.setdefault(item.spec.new.class_key, {}).update(dict.fromkeys(filter(None, reversed(promotion))))
+    return {variant: list(models) for variant, models in promoted.items()}

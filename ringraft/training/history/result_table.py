@@ -308,7 +308,7 @@ def digest_of(found: Mapping[int, Bucket]) -> str:
 
 
 def _read(connection: sqlite3.Connection, clauses: str, values: Sequence[Any]) -> list[tuple[GameResult, int]]:
-    found = []
+    results = []
     for *row, shared, void, point_sums, of_milestone in connection.execute(f"{_SELECT} {clauses}", values).fetchall():
         key, config, work_id, source, at_ms, agents, wins, draws, losses, points, distinct, node, is_gate, rowid = row
         counts, points = ((wins, draws, losses), None) if points is None else (None, tuple(json.loads(points)))
@@ -318,8 +318,8 @@ def _read(connection: sqlite3.Connection, clauses: str, values: Sequence[Any]) -
             result = replace(result, shared=_shared_of(shared), void=void)
         if point_sums:
             result = replace(result, point_sums=_sums_of(point_sums, wins + draws + losses))
-        found.append((result.with_gate(bool(is_gate)).with_milestone(bool(of_milestone)), rowid))
-    return found
+        results.append((result.with_gate(bool(is_gate)).with_milestone(bool(of_milestone)), rowid))
+    return results
 
 
 def _agents_column(agents: Sequence[str]) -> str:

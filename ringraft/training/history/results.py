@@ -250,31 +250,31 @@ class Results:
             began_s = time.monotonic()
             version = await self._archive.read(partial(result_table.version, config=config))
             # Partly updated sums are invalid, so they return to the cache only when they are complete.
-            known, set_aside, excluded = self._known.pop(config, _Rated()), self._set_aside(), self._excluded(config)
+            rated, set_aside, excluded = self._known.pop(config, _Rated()), self._set_aside(), self._excluded(config)
             newest = await self._archive.read(result_table.last_row)
-            for rows in _parts(known.last_row, newest):
-                await self._archive.read(partial(result_table.read_seeds, config=config, rows=rows, seeds=known.seeds))
-            repeats = Repeats(self._repeating(config), known.seeds.shared())
+            for rows in _parts(rated.last_row, newest):
+                await self._archive.read(partial(result_table.read_seeds, config=config, rows=rows, seeds=rated.seeds))
+            repeats = Repeats(self._repeating(config), rated.seeds.shared())
             inputs = (version[1], set_aside, excluded, repeats)
-            if (known.version[1], known.set_aside, known.excluded, known.repeats) != inputs:
-                known = _Rated(excluded=excluded, seeds=known.seeds, repeats=repeats, batches=known.batches)
-            known.version, known.anchors, known.set_aside = version, self._anchors_of(config), set_aside
+            if (rated.version[1], rated.set_aside, rated.excluded, rated.repeats) != inputs:
+                rated = _Rated(excluded=excluded, seeds=rated.seeds, repeats=repeats, batches=rated.batches)
+            rated.version, rated.anchors, rated.set_aside = version, self._anchors_of(config), set_aside
             read = partial(result_table.summed, config=config, set_aside=set_aside, excluded=ResultFilter(excluded))
-            for rows in _parts(known.last_row, newest):
-                sums = await self._archive.read(partial(read, rows=rows, repeats=known.repeats))
-                await self._on_thread(partial(known.sums.add_sums, sums))
-            known.last_row = newest
-            known.ratings = await self._on_thread(partial(_rate, known))
+            for rows in _parts(rated.last_row, newest):
+                sums = await self._archive.read(partial(read, rows=rows, repeats=rated.repeats))
+                await self._on_thread(partial(rated.sums.add_sums, sums))
+            rated.last_row = newest
+            rated.ratings = await self._on_thread(partial(_rate, rated))
             if len(self._known) >= CACHED_CONFIGS_MAX:
                 oldest = next(iter(self._known))
                 del self._known[oldest]
                 self._large.pop(oldest, None)
-            if len(known.ratings.rows) > WAITED_AGENTS_MAX:
-                self._large[config] = _LargeFit(known.ratings, began_s, 2 * time.monotonic() - began_s)
+            if len(rated.ratings.rows) > WAITED_AGENTS_MAX:
+                self._large[config] = _LargeFit(rated.ratings, began_s, 2 * time.monotonic() - began_s)
             else:
                 self._large.pop(config, None)
-            self._known[config] = known
-            return known.ratings
+            self._known[config] = rated
+            return rated.ratings
 
 
 def _parts(after: int, last: int) -> Iterator[range]:

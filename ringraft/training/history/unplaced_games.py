@@ -45,11 +45,11 @@ async def unplaced(
     tables: Tables, target: GenerationRecord, abandoned: Ranges, rules: Sequence[Exclusion]
 ) -> ItemRange:
     """The games that stay, although a generation that the rollback abandons has or may have played them."""
-    key, found = target.key, ItemRange()
+    key, span = target.key, ItemRange()
     numbers = (one for one in generations.numbers(tables, key) if one > target.number)
     dataset, following = tables.datasets.get(key), generations.generation(tables, key, next(numbers, 0))
     if dataset is None or following is None:
-        return found
+        return span
     # A model from elsewhere may have played before it got its number.
     since_ms, excluded = following.wall_ms if following.work_id else 0, listed_games.filter_with(tables, rules)
 
@@ -62,7 +62,7 @@ async def unplaced(
     for volume in volumes.volumes_of(tables, dataset):
         if not volume.is_expired and volume.newest_wall_ms >= since_ms:
             if (totals := volumes.without_generation(volume)).items and not volumes.is_all_excluded(volume, excluded):
-                found = found.joined(volume.before.items, volume.after.items - 1, totals)
+                span = span.joined(volume.before.items, volume.after.items - 1, totals)
             await asyncio.sleep(0)
     async for page, after in listed_games.listed_pages(tables, dataset):
         if page.origins and not any(may_be_abandoned(*player[:2]) for player in players_of(page)):
@@ -72,8 +72,8 @@ async def unplaced(
             is_open = not (flags and flags[number]) and (one.origin.model or one.wall_ms >= since_ms)
             if is_open and may_be_abandoned(one.origin.model, one.origin.generation):
                 position = page.before.items + number
-                found = found.joined(position, position, Totals().plus(one))
-    return found
+                span = span.joined(position, position, Totals().plus(one))
+    return span
 
 
 def unplaced_warnings(key: str, found: ItemRange) -> list[str]:

@@ -88,16 +88,16 @@ def suspects(rows: Sequence[Row]) -> list[Suspect]:
     numbers = {name: number for number, name in enumerate(names)}
     whole = (np.array(column, np.int64) for column in (matches, variants, [numbers[name] for name in nodes], times))
     counts = np.array((wins, draws, losses), np.float64).T
-    found = []
-    for one, rival in search(Items._make((*whole, counts, np.array(shares), np.array(players, np.float64)))):
-        name, others = names[one.worker], "the other workers" if rival is None else names[rival]
-        if one.is_of_draws:
-            cause = f"{one.own:.0%} of {one.games:,} games on {name} were draws"
+    flagged = []
+    for evidence, rival in search(Items._make((*whole, counts, np.array(shares), np.array(players, np.float64)))):
+        name, others = names[evidence.worker], "the other workers" if rival is None else names[rival]
+        if evidence.is_of_draws:
+            cause = f"{evidence.own:.0%} of {evidence.games:,} games on {name} were draws"
         else:
-            cause = f"candidates scored {one.own:.0%} in {one.games:,} games on {name}"
-        cause += f", against {one.others:.0%} in the same matches on {others}"
-        found.append(Suspect(name, one.since_wall_ms, cause, None if rival is None else others))
-    return found
+            cause = f"candidates scored {evidence.own:.0%} in {evidence.games:,} games on {name}"
+        cause += f", against {evidence.others:.0%} in the same matches on {others}"
+        flagged.append(Suspect(name, evidence.since_wall_ms, cause, None if rival is None else others))
+    return flagged
 
 
 class RecentResults:

@@ -198,36 +198,36 @@ class Ledger:
         names = sorted({name for one in found for name in one.set_aside})
         return names[:AVOIDED_NODES_MAX] if self._standing.workers is not None else []
 
-    def take_extra(self, found: Mapping[str, Checked], games_max: int, *, is_ending: bool) -> ExtraGames | None:
+    def take_extra(self, matches: Mapping[str, Checked], games_max: int, *, is_ending: bool) -> ExtraGames | None:
         """Return the games that must be played now, at most ``games_max``, and count them as asked for."""
         gate = self._judge.gate
-        lost = {opponent: each.games_set_aside for opponent, each in found.items()}
+        lost = {opponent: each.games_set_aside for opponent, each in matches.items()}
         games = min(min(max(lost.values()), EXTRA_FACTOR * gate.games) - self.extra_games, games_max)
-        opponents, avoided = [opponent for opponent in lost if lost[opponent]], self.avoided(found.values())
+        opponents, avoided = [opponent for opponent in lost if lost[opponent]], self.avoided(matches.values())
         if games <= 0:
             unsure = {
                 opponent: one.workers
-                for opponent, one in found.items()
+                for opponent, one in matches.items()
                 if one.is_disputed or self._is_lone_rout(opponent, one)
                 if len(one.workers) < (self._standing.workers or 0)
             }
             if not (unsure and is_ending and self._checks < CHECKS_MAX):
-                return self._take_deciding_games(found, games_max) if is_ending else None
+                return self._take_deciding_games(matches, games_max) if is_ending else None
             self._checks += 1
             games, opponents = min(self._judge.games_per_item, games_max), list(unsure)
             avoided = sorted({*avoided, *(name for names in unsure.values() for name in names)})[:AVOIDED_NODES_MAX]
         self.extra_games += games
         return ExtraGames(opponents, games, avoided)
 
-    def _take_deciding_games(self, found: Mapping[str, Checked], games_max: int) -> ExtraGames | None:
+    def _take_deciding_games(self, matches: Mapping[str, Checked], games_max: int) -> ExtraGames | None:
         """Lengthen a match of a fixed size while its void games could tip it."""
         gate = self._judge.gate
-        tipping = [opponent for opponent, one in found.items() if gate.decide(one.tally) is Decision.UNDECIDED]
+        tipping = [opponent for opponent, one in matches.items() if gate.decide(one.tally) is Decision.UNDECIDED]
         games = min(games_max, EXTRA_FACTOR * gate.games - self.extra_games)
         if not isinstance(gate.test, MinScore) or not tipping or games <= 0:
             return None
         self.extra_games += games
-        return ExtraGames(tipping, games, self.avoided(found.values()))
+        return ExtraGames(tipping, games, self.avoided(matches.values()))
 
     def _is_lone_rout(self, opponent: str, found: Checked) -> bool:
         """Return whether one worker alone reports a rout. Routing an agent such as ``random`` is expected."""

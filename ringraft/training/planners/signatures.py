@@ -18,16 +18,16 @@ Seen = Mapping[str, Mapping[str, Sequence[str]]]
 
 def with_reported(seen: Seen, builds: Builds, items: Iterable[FinishedItem]) -> Seen:
     """Add each worker's first signature of each build."""
-    found = {name: {signature: [*workers] for signature, workers in own.items()} for name, own in seen.items()}
-    entries = {(name, worker) for name, own in found.items() for workers in own.values() for worker in workers}
+    merged = {name: {signature: [*workers] for signature, workers in own.items()} for name, own in seen.items()}
+    entries = {(name, worker) for name, own in merged.items() for workers in own.values() for worker in workers}
     for item in items:
         reported = item.match_result.signatures
         for name in sorted(builds.keys() & reported.keys()) if isinstance(reported, Mapping) else ():
             if (name, item.node) not in entries and len(entries) < ENTRIES_MAX:
                 entries.add((name, item.node))
                 signature = str(reported[name])[:SIGNATURE_CHARS_MAX]
-                found.setdefault(name, {}).setdefault(signature, []).append(item.node)
-    return found
+                merged.setdefault(name, {}).setdefault(signature, []).append(item.node)
+    return merged
 
 
 def usual(seen: Seen) -> dict[str, str]:

@@ -74,16 +74,16 @@ def set_aside_games(found: Iterable[Checked]) -> dict[str, int]:
     return dict(sorted(games.items()))
 
 
-def warning(found: Sequence[Checked]) -> str | None:
+def warning(matches: Sequence[Checked]) -> str | None:
     """Say which games did not count, or which workers disagree."""
-    if repeats := next((match.repeats for match in found if match.repeats is not None), None):
+    if repeats := next((match.repeats for match in matches if match.repeats is not None), None):
         return f"{repeats.text}; {SEED_FIX}"
-    if disputed := next((one.workers for one in found if one.is_disputed), None):
+    if disputed := next((one.workers for one in matches if one.is_disputed), None):
         return (
             f"the results of {' and '.join(disputed)} disagree, and the games of both count; "
             "compare the output of their items, or add a third worker"
         )
-    if not (games := set_aside_games(found)):
+    if not (games := set_aside_games(matches)):
         return None
     names = ", ".join(list(games)[:NAMES_SHOWN]) + (", …" if len(games) > NAMES_SHOWN else "")
     return (

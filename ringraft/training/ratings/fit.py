@@ -194,26 +194,26 @@ class _Scale:
         with np.errstate(divide="ignore"):
             bias = self.elo[batch.agents] / ELO_PER_UNIT + np.log(batch.copies)
         contests = Contests(seats.reshape(bias.shape), bias, batch.points, batch.dispersion)
-        known = self.variance[batch.agents]
-        inputs = np.array((is_measured, *bias.shape)), groups, seats, bias, batch.points, batch.dispersion, known
+        prior = self.variance[batch.agents]
+        inputs = np.array((is_measured, *bias.shape)), groups, seats, bias, batch.points, batch.dispersion, prior
         is_newest = (batch.agents == batch.agents.max(1, keepdims=True)) & (batch.copies > 0)
         void = _Void(batch.void_share[:, None], is_newest, self.void_elo[batch.agents] / ELO_PER_UNIT)
         key = hashlib.sha256(b"".join(each.tobytes() for each in (*inputs, *void))).digest()
         if key not in self._cache:
-            self._cache[key] = _fitted(contests, groups, known, void, is_measured)
+            self._cache[key] = _fitted(contests, groups, prior, void, is_measured)
         self.used.add(key)
-        found = self._cache[key]
+        fitted = self._cache[key]
         moved = np.flatnonzero(np.isin(self.group, groups))
         unknown = np.searchsorted(groups, self.group[moved])
-        if found.covariance is not None:
+        if fitted.covariance is not None:
             is_first = self._joint[moved, 0] < 0
             self._joint[moved[is_first], 0], self._joint[moved[is_first], 1] = len(self._covariances), unknown[is_first]
-            self._covariances.append(found.covariance)
-        self.elo[moved] += found.elo[unknown]
-        self.variance[moved] += found.variance[unknown]
-        self.void_elo[moved] += found.void_elo[unknown]
-        self.own_void_elo[moved] = np.maximum(self.own_void_elo[moved], found.own_void_elo[unknown])
-        self.group[moved] = groups[found.roots][unknown]
+            self._covariances.append(fitted.covariance)
+        self.elo[moved] += fitted.elo[unknown]
+        self.variance[moved] += fitted.variance[unknown]
+        self.void_elo[moved] += fitted.void_elo[unknown]
+        self.own_void_elo[moved] = np.maximum(self.own_void_elo[moved], fitted.own_void_elo[unknown])
+        self.group[moved] = groups[fitted.roots][unknown]
 
 
 class _Void(NamedTuple):
@@ -225,18 +225,18 @@ class _Void(NamedTuple):
     """How far void games have moved each seat's agent in earlier batches."""
 
 
-def _fitted(contests: Contests, groups: Indexes, known: Floats, void: _Void, is_measured: bool) -> Fitted:
-    """Fit one batch. ``known`` is the variance that each seat's agent has from earlier batches."""
+def _fitted(contests: Contests, groups: Indexes, prior: Floats, void: _Void, is_measured: bool) -> Fitted:
+    """Fit one batch. ``prior`` is the variance that each seat's agent has from earlier batches."""
     roots = _roots(contests.seats, len(groups))
     fixed = roots == np.arange(len(groups))
-    found = solve(contests, fixed)
-    variance = _variances(found.covariance, roots, groups[roots] == GROUND) * ELO_PER_UNIT**2
-    if known.any():
-        variance += _inherited(found, contests.seats, known, groups[contests.seats] == GROUND)
-    void_elo = void_shift(contests, found, void.shares * void.is_newest, void.known) * ELO_PER_UNIT
-    own_void_elo = own_void_shift(contests, found, void.shares) * ELO_PER_UNIT * (groups != GROUND)
-    covariance = Covariance(contests, found, fixed) if is_measured else None
-    return Fitted(found.strengths * ELO_PER_UNIT, variance, covariance, roots, void_elo, own_void_elo)
+    solution = solve(contests, fixed)
+    variance = _variances(solution.covariance, roots, groups[roots] == GROUND) * ELO_PER_UNIT**2
+    if prior.any():
+        variance += _inherited(solution, contests.seats, prior, groups[contests.seats] == GROUND)
+    void_elo = void_shift(contests, solution, void.shares * void.is_newest, void.known) * ELO_PER_UNIT
+    own_void_elo = own_void_shift(contests, solution, void.shares) * ELO_PER_UNIT * (groups != GROUND)
+    covariance = Covariance(contests, solution, fixed) if is_measured else None
+    return Fitted(solution.strengths * ELO_PER_UNIT, variance, covariance, roots, void_elo, own_void_elo)
 
 
 def _roots(seats: Indexes, size: int) -> Indexes:
@@ -264,12 +264,12 @@ def _variances(covariance: Floats, roots: Indexes, is_anchored: NDArray[np.bool_
     return covariance.diagonal() + np.where(is_anchored, 0, of_mean - 2 * with_mean)
 
 
-def _inherited(found: Solution, seats: Indexes, variance: Floats, is_ground: NDArray[np.bool_]) -> Floats:
+def _inherited(solution: Solution, seats: Indexes, variance: Floats, is_ground: NDArray[np.bool_]) -> Floats:
     """Estimate the variance that each group gets from the agents by which it was placed, which the fit took as exact.
 
     These are the anchored opponents that it leads back to, and its own members that played.
     """
-    size, weight = len(found.strengths), np.einsum("cii->ci", found.information)
-    pull = -sum_by(seats, np.einsum("cij,cj->ci", found.information, variance * is_ground), size)
+    size, weight = len(solution.strengths), np.einsum("cii->ci", solution.information)
+    pull = -sum_by(seats, np.einsum("cij,cj->ci", solution.information, variance * is_ground), size)
     own = sum_by(seats, weight * variance * ~is_ground, size) / sum_by(seats, weight, size)
-    return found.factored.solve(pull) + own
+    return solution.factored.solve(pull) + own

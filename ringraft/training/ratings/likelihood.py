@@ -67,15 +67,15 @@ class Covariance:
         self._diagonal = found.covariance.diagonal().copy()
         self._columns: dict[int, Floats] = {}
 
-    def of_difference(self, one: int, other: int) -> float:
+    def of_difference(self, first: int, other: int) -> float:
         """Return the variance of a difference. Many calls are quick if they have the same ``other``."""
         columns = self._columns
-        if one == other or self._fixed[one] or self._fixed[other]:
-            return 0.0 if one == other else float(self._diagonal[one] + self._diagonal[other])
+        if first == other or self._fixed[first] or self._fixed[other]:
+            return 0.0 if first == other else float(self._diagonal[first] + self._diagonal[other])
         if other not in columns:
             # Several threads read this, so it is replaced and never changed.
             columns = self._columns = dict([*columns.items(), (other, self._column(other))][-COLUMNS_KEPT:])
-        return max(0.0, float(self._diagonal[one] + self._diagonal[other] - 2 * columns[other][one]))
+        return max(0.0, float(self._diagonal[first] + self._diagonal[other] - 2 * columns[other][first]))
 
     def _column(self, index: int) -> Floats:
         size, seats = len(self._fixed), self._seats.astype(np.intp)
@@ -114,14 +114,14 @@ def solve(contests: Contests, fixed: NDArray[np.bool_]) -> Solution:
     return Solution(strengths, covariance, factored, information)
 
 
-def void_shift(contests: Contests, found: Solution, void_shares: Floats, known: Floats) -> Floats:
+def void_shift(contests: Contests, solution: Solution, void_shares: Floats, known: Floats) -> Floats:
     """Return how far each strength moves if the void games change every contest in favour of one seat.
 
     ``void_shares`` has the contest's share of void games in that seat. ``known`` is how far each ``bias`` moves.
     """
-    moved = _void_log_odds(contests, found, void_shares) - known
-    pull = sum_by(contests.seats, np.einsum("cij,cj->ci", found.information, moved), len(found.strengths))
-    return found.factored.solve(pull)
+    moved = _void_log_odds(contests, solution, void_shares) - known
+    pull = sum_by(contests.seats, np.einsum("cij,cj->ci", solution.information, moved), len(solution.strengths))
+    return solution.factored.solve(pull)
 
 
 def own_void_shift(contests: Contests, solution: Solution, void_shares: Floats) -> Floats:

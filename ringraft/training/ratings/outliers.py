@@ -138,7 +138,7 @@ def weigh(items: Items) -> dict[int, Evidence]:
     tests += [(draws, shift) for shift in DRAW_SHIFTS if items.counts[:, 1].any()]
     ratios = np.array([statistic.ratios(shift) for statistic, shift in tests])
     order = np.lexsort((cells.first_wall_ms, cells.worker))
-    found = {}
+    evidence = {}
     for own in np.split(order, np.flatnonzero(np.diff(cells.worker[order])) + 1):
         sums = np.cumsum(np.hstack((np.zeros((len(tests), 1)), ratios[:, own])), axis=1)
         rises = sums - np.minimum.accumulate(sums, axis=1)
@@ -151,10 +151,10 @@ def weigh(items: Items) -> dict[int, Evidence]:
         own_share, other_share = (float(points) / max(games, 1) for points in (statistic.points[stretch].sum(), others))
         since_ms, until_ms = cells.first_wall_ms[own[[start, end - 1]]].tolist()
         worker, ratio = int(cells.worker_names[cells.worker[own[0]]]), float(rises[test, end])
-        found[worker] = Evidence(
+        evidence[worker] = Evidence(
             worker, ratio, since_ms, until_ms, statistic is draws, shift, int(games), own_share, other_share
         )
-    return found
+    return evidence
 
 
 class _Cells:

@@ -119,31 +119,35 @@ class ResultSums:
 
     def add_sums(self, sums: Iterable[Summed]) -> None:
         changed: set[int] = set()
-        for one in sums:
-            assert self.config in ("", one.config), f"a result of {one.config} is not one of {self.config}"
-            self.config = one.config
-            if one.counts is not None and len(set(one.agents)) == 1:
-                self.against_itself += one.tally(one.counts)
+        for part in sums:
+            assert self.config in ("", part.config), f"a result of {part.config} is not one of {self.config}"
+            self.config = part.config
+            if part.counts is not None and len(set(part.agents)) == 1:
+                self.against_itself += part.tally(part.counts)
                 continue
-            if one.is_of_milestone and one.counts is not None and not one.is_gate:
-                candidate, opponent = one.agents
+            if part.is_of_milestone and part.counts is not None and not part.is_gate:
+                candidate, opponent = part.agents
                 tallies = self.milestones.setdefault(candidate, {})
-                tallies[opponent] = tallies.get(opponent, Tally()) + one.tally(one.counts)
-            if one.point_sums.rounds and not one.is_gate:
-                self.points[one.agents] = one.point_sums + self.points.get(one.agents, NO_POINTS)
-            if one.void:
-                self._void[self._sides(one.agents), one.is_gate] += one.void
-            if one.counts is not None and not any(one.counts):
+                tallies[opponent] = tallies.get(opponent, Tally()) + part.tally(part.counts)
+            if part.point_sums.rounds and not part.is_gate:
+                self.points[part.agents] = part.point_sums + self.points.get(part.agents, NO_POINTS)
+            if part.void:
+                self._void[self._sides(part.agents), part.is_gate] += part.void
+            if part.counts is not None and not any(part.counts):
                 continue
-            seats = [self._enter(agent, 2 * one.first_wall_ms + (not seat)) for seat, agent in enumerate(one.agents)]
-            if one.counts is not None:
-                changed.add(self._add_match(one, seats, one.counts))
-            elif one.points is not None and len(one.points) == 2:
-                first, second = one.points
-                counts = one.results * (first > second), one.results * (first == second), one.results * (first < second)
-                changed.add(self._add_match(one, seats, counts))
+            seats = [self._enter(agent, 2 * part.first_wall_ms + (not seat)) for seat, agent in enumerate(part.agents)]
+            if part.counts is not None:
+                changed.add(self._add_match(part, seats, part.counts))
+            elif part.points is not None and len(part.points) == 2:
+                first, second = part.points
+                counts = (
+                    part.results * (first > second),
+                    part.results * (first == second),
+                    part.results * (first < second),
+                )
+                changed.add(self._add_match(part, seats, counts))
             else:
-                self._add_ranking(dict(zip(seats, one.points or (), strict=True)), one.results)
+                self._add_ranking(dict(zip(seats, part.points or (), strict=True)), part.results)
         for row in changed:
             wins, draws, losses, pairs, equal_pairs = self._tallies[TALLY_CELLS * row : TALLY_CELLS * (row + 1)]
             tally = Tally(int(wins), int(draws), int(losses), int(pairs), equal_pairs, self._shared.get(row, ()))
@@ -174,16 +178,16 @@ class ResultSums:
         self._arrivals[number] = min(self._arrivals[number], arrival)
         return number
 
-    def _add_match(self, one: Summed, seats: list[int], counts: tuple[int, int, int]) -> int:
+    def _add_match(self, summed: Summed, seats: list[int], counts: tuple[int, int, int]) -> int:
         """Return the match's row."""
         first, second = seats
         for outcome, count in enumerate(counts):
             self._counts[3 * first + outcome] += count
             self._counts[3 * second + 2 - outcome] += count
-        tally, equal = one.tally(counts), one.equal
-        if self._sides(one.agents) != one.agents:
+        tally, equal = summed.tally(counts), summed.equal
+        if self._sides(summed.agents) != summed.agents:
             first, second, tally, equal = second, first, tally.turned, equal.turned
-        row = self._matches.setdefault(_match_key(first, second, is_gate=one.is_gate), len(self._matches))
+        row = self._matches.setdefault(_match_key(first, second, is_gate=summed.is_gate), len(self._matches))
         if TALLY_CELLS * row == len(self._tallies):
             self._tallies.extend([0] * TALLY_CELLS)
             self._contests.extend([0] * CONTEST_CELLS)

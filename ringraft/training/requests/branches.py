@@ -55,19 +55,19 @@ def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
     if "from" not in config or forked_from is None:
         has_taken_over = "board_type" in config and own is not None and 0 < own.inherited == own.totals.items
         return [f"{key} had games_from before; it keeps those games, and now plays its own"] if has_taken_over else []
-    parent, found = newest_loop(tables, forked_from[0]), []
+    parent, texts = newest_loop(tables, forked_from[0]), []
     if parent is not None and not config.get("keep_settings"):
         fixed = game_catalog.of_config(tables, GameConfig.fields(board_type=RunKey.of(key).board_type)).fixed_params
         if names := sorted((settings_of(parent).params or {}).keys() - params_of(config).keys() - fixed):
             unless = "unless you give them, or keep_settings=true"
-            found.append(f"{parent.key} sets the params {', '.join(names)}; the fork has their defaults {unless}")
+            texts.append(f"{parent.key} sets the params {', '.join(names)}; the fork has their defaults {unless}")
     if RunKey.of(key).variant != RunKey.of(forked_from[0]).variant:
         if own is not None and (games := unlisted(tables, own).games):
-            found.append(
+            texts.append(
                 f"the fork gets no games of {forked_from[0]}, but its totals go on from their {games:,}, "
                 "as the trainer's state expects"
             )
-        return found
+        return texts
     if "games_from" not in config and own is not None and unlisted(tables, own).items == own.totals.items:
-        found.append(f"the games of {config['from']} have expired or were deleted, so the fork starts without games")
-    return found
+        texts.append(f"the games of {config['from']} have expired or were deleted, so the fork starts without games")
+    return texts

@@ -111,13 +111,13 @@ def warnings(tables: Tables, loop: LoopRecord, body: Mapping[str, Any]) -> list[
     earlier = last_trainer(tables, loop.key)
     if earlier is None or not earlier.has_ended:
         return []
-    found = [one for one in differences(tables, earlier, given_settings(loop)) if _is_warned_of(one.name, body)]
-    if not found:
+    changes = [one for one in differences(tables, earlier, given_settings(loop)) if _is_warned_of(one.name, body)]
+    if not changes:
         return []
     fix = f"cancel it, and start it with {KEEP}=true in their place"
-    if all(one.old is not None for one in found):
-        fix += f", or run {_set_line(loop, {one.name: one.old for one in found})}"
-    return [f"this loop continues {loop.key}, but changes {text_of(found)}; to go on with the old settings, {fix}"]
+    if all(one.old is not None for one in changes):
+        fix += f", or run {_set_line(loop, {one.name: one.old for one in changes})}"
+    return [f"this loop continues {loop.key}, but changes {text_of(changes)}; to go on with the old settings, {fix}"]
 
 
 def _is_warned_of(name: str, body: Mapping[str, Any]) -> bool:

@@ -46,15 +46,15 @@ def of_item(tables: Tables, work_id: str) -> list[str]:
 
 def of_trainer(tables: Tables, key: str, name: str, config: Mapping[str, Any], *, takes_best: bool = True) -> list[str]:
     """For a loop or a training campaign that was just started. ``config`` may name the model that it starts from."""
-    found, best = [], tables.best_model(key)
+    warnings, best = [], tables.best_model(key)
     if others := _names([one for one in trainers_of(tables, key) if one.lower() != name.lower()]):
         shared = "its trainer's state, its games" if _uses_state(tables, key) else "its games"
-        found.append(
+        warnings.append(
             f"{others} already trains {key}, so both will share {shared} and its best model; "
             "to keep them apart, cancel this one and start it under another name"
         )
     if "model" in config and sha256_of(ModelConfig.of(config).model) != best and _has_state(tables, key):
-        found.append(
+        warnings.append(
             f"the trainer's state of {key} stays, so trainings go on from it whatever model is; "
             f"to go back, use {rollback_line(key, 'GENERATION')}; to start afresh, use another name"
         )
@@ -63,16 +63,16 @@ def of_trainer(tables: Tables, key: str, name: str, config: Mapping[str, Any], *
         and not _has_state(tables, key)
         and _reads_only_state(tables, key)
     ):
-        found.append(
+        warnings.append(
             f"the trainer of {key} reads {{state}}, which is empty, so its first training starts from nothing "
             f"whatever model is; to go on from that model's state and games, cancel {name} and start a loop under a "
             f"new name with from={_generation_name(tables, key, model)} in place of model"
         )
     elif "model" not in config and best and not takes_best:
-        found.append(
+        warnings.append(
             f"this loop starts without a model, although {key} has one; to go on from it, add model={best.hex()}"
         )
-    return found + _from_nothing(tables, key)
+    return warnings + _from_nothing(tables, key)
 
 
 def of_player(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
@@ -92,7 +92,7 @@ def of_player(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
 
 def of_promotion(tables: Tables, key: str, model: bytes) -> list[str]:
     """For a model that was just made the best by hand."""
-    found, ancestry = [], generations.ancestry_of(tables, key)
+    texts, ancestry = [], generations.ancestry_of(tables, key)
     number = generations.number_of(tables, key, model)
     left = generations.generation(tables, key, ancestry.state_of)
     if _has_state(tables, key) and _uses_state(tables, key) and (left is None or left.model != model):
@@ -102,13 +102,13 @@ def of_promotion(tables: Tables, key: str, model: bytes) -> list[str]:
         if own is not None and not own.work_id and not own.state:
             fix += f", or replace the state with 'ringraft dataset import {key} --state DIR'"
         origin = f"generation {left.number}" if left else "its saved state"
-        found.append(f"the trainer of {key} goes on from {origin}, so its next model will undo this promotion; {fix}")
+        texts.append(f"the trainer of {key} goes on from {origin}, so its next model will undo this promotion; {fix}")
     if generations.is_abandoned(tables, key, number):
-        found.append(
+        texts.append(
             f"a rollback has abandoned generation {number}, so the games that it plays may be excluded; "
             f"to return to it, use {rollback_line(key, number)}"
         )
-    return found
+    return texts
 
 
 def of_state_import(tables: Tables, key: str, files: tuple[bytes, ...]) -> list[str]:
@@ -122,13 +122,13 @@ def of_state_import(tables: Tables, key: str, files: tuple[bytes, ...]) -> list[
 
 def of_deletion(tables: Tables, key: str) -> list[str]:
     """For a dataset that is about to be deleted."""
-    found = [f"{run} goes on without the games of {key}"] if (run := _names(trainers_of(tables, key))) else []
+    warnings = [f"{run} goes on without the games of {key}"] if (run := _names(trainers_of(tables, key))) else []
     if _has_state(tables, key):
-        found.append(
+        warnings.append(
             f"the next training of {key} starts with an empty trainer's state, and no rollback can bring one back; "
             "its models stay"
         )
-    return found
+    return warnings
 
 
 def _from_nothing(tables: Tables, key: str) -> list[str]:

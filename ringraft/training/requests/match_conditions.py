@@ -157,7 +157,7 @@ def departure(tables: Tables, key: str, config: Mapping[str, Any]) -> Departure 
     if not runs and _plays_on_default_scale(game, config):
         runs = {"game.yaml": {}}
     among_runs = _differing(game, runs.values()) if game.match_params is None else []
-    found = [
+    departures = [
         Departure(
             f"it plays with {_listed(game, names, own)}, but {run} has {_listed(game, names, params)}",
             is_certain=not set(names) <= set(among_runs),
@@ -165,7 +165,7 @@ def departure(tables: Tables, key: str, config: Mapping[str, Any]) -> Departure 
         for run, params in runs.items()
         if (names := _differing(game, (own, params)))
     ]
-    return max(found, key=lambda one: one.is_certain, default=None)
+    return max(departures, key=lambda one: one.is_certain, default=None)
 
 
 def _plays_on_default_scale(game: Description, config: Mapping[str, Any]) -> bool:
@@ -208,13 +208,13 @@ def run_warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[st
     play = _newest_campaign(tables, key, (GAMES,))
     if play is not None and not play.has_ended:
         others[f"its campaign {play.campaign_id}"] = params_of(unpacked_map(play.order.config))
-    found = [
+    warnings = [
         f"its matches play with {_listed(game, names, own)}, but {other} has {_listed(game, names, params)}, and all "
         f"results of {variant} count in the same ratings; {USE_BOARDS}"
         for other, params in others.items()
         if params is not None and (names := _differing(game, (own, params)))
     ]
-    return found[:1] + _of_last_change(tables, key, game)
+    return warnings[:1] + _of_last_change(tables, key, game)
 
 
 def _of_last_change(tables: Tables, key: str, game: Description) -> list[str]:

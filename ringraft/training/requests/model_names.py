@@ -109,18 +109,18 @@ def resolved(
     may give it a meaning.
     """
     variant, hashes = RunKey.of(key).variant, dict[tuple[str, str], str]()
-    for field, found in _names(config):
+    for field, match in _names(config):
         try:
-            if found[1] == BEST:
+            if match[1] == BEST:
                 model = _best(tables, key) if takes_best and _takes_best(tables, variant, is_open) else None
-            elif is_open and key_of(tables, found[1].partition("@")[0], variant) is None:
+            elif is_open and key_of(tables, match[1].partition("@")[0], variant) is None:
                 model = None
             else:
-                model = generation(tables, found[1], variant)[2]
+                model = generation(tables, match[1], variant)[2]
         except UnknownModel as error:
             faults.append(Fault(f"{pointer}/{field}", str(error)))
         else:
-            hashes |= {} if model is None else {(field, found[0]): model + (found[2] or "")}
+            hashes |= {} if model is None else {(field, match[0]): model + (match[2] or "")}
     changed = dict(config)
     for (field, name), model in hashes.items():
         value = changed[field]

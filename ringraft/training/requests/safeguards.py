@@ -12,15 +12,15 @@ from ringraft.training.history.loops import settings_of
 
 def warnings(tables: Tables, settings: LoopSettings) -> list[str]:
     """Name the safeguards that cannot work."""
-    found = []
+    texts = []
     has_prices = bool(tables.pools) or any(node.price is not None for node in tables.nodes.values())
     if settings.budget and not has_prices:
-        found.append("budget counts nothing, because no worker has a price: set node.cost_per_hour on each")
+        texts.append("budget counts nothing, because no worker has a price: set node.cost_per_hour on each")
     if settings.rating_share == 0 and settings.on_collapse != "warn":
-        found.append("with rating_share=0, on_collapse sees only the games of gates and milestones")
+        texts.append("with rating_share=0, on_collapse sees only the games of gates and milestones")
     if settings.rating_share == 0 and settings.on_plateau != "warn":
-        found.append("with rating_share=0, on_plateau has no games that could show a plateau: raise rating_share")
-    return found
+        texts.append("with rating_share=0, on_plateau has no games that could show a plateau: raise rating_share")
+    return texts
 
 
 def check_budget(tables: Tables, loop_id: str) -> None:

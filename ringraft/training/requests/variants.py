@@ -79,13 +79,13 @@ def find(tables: Tables, given: str, use: Use) -> str:
     if use is Use.CREATE or key == given or not RunKey.of(key).name or key in (runs := all_runs(tables)):
         return key
     deleted = tables.deleted_runs.keys() - runs if use is Use.CHANGE else set()
-    found = fitting(tables, given, runs | deleted)
-    if len(found) > 1 and not deleted.issuperset(found):
-        choices = [f"{run} (deleted)" if run in deleted else run for run in found]
+    fits = fitting(tables, given, runs | deleted)
+    if len(fits) > 1 and not deleted.issuperset(fits):
+        choices = [f"{run} (deleted)" if run in deleted else run for run in fits]
         raise RequestError(
             "not_found", f"{given} could mean {first_few(choices, NAMES_SHOWN)}; write the one that you mean"
         )
-    return found[0] if len(found) == 1 else key
+    return fits[0] if len(fits) == 1 else key
 
 
 def is_of_unknown_game(tables: Tables, given: str, key: str) -> bool:

@@ -51,11 +51,11 @@ async def plan(cluster: Cluster, item: StoredItem) -> Resolved:
     described = await _described(cluster, game, config)
     if described is None:
         raise ArgumentError(catalog.GAME_REMOVED.format(step.board_type))
-    found: dict[str, Any] = {}
+    items: dict[str, Any] = {}
     names = item.depends_on
     for start in range(0, len(names), READS_AT_ONCE):
         some = names[start : start + READS_AT_ONCE]
-        found |= zip(some, await asyncio.gather(*(cluster.get(f"/work/item/{name}") for name in some)), strict=True)
+        items |= zip(some, await asyncio.gather(*(cluster.get(f"/work/item/{name}") for name in some)), strict=True)
     variant = game.variant(config)
     standing = Standing(has_gate=described.has_gate)
     models: Models | None = await _get(cluster, f"/models/{_key_of(item, variant)}") if variant else None
@@ -83,7 +83,7 @@ async def plan(cluster: Cluster, item: StoredItem) -> Resolved:
     loop: Loop | None = await _get(cluster, f"/loop/status?{query}") if step.planner == "loop" else None
     if loop is not None and "changes" in loop:
         standing = replace(standing, changes=loop["changes"])
-    return Resolved({**config, CLUSTER_FIELD: asdict(standing)}, {"dependencies": found, "best": _best(models)})
+    return Resolved({**config, CLUSTER_FIELD: asdict(standing)}, {"dependencies": items, "best": _best(models)})
 
 
 async def selfplay(cluster: Cluster, item: StoredItem) -> Resolved:

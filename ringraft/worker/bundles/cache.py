@@ -157,17 +157,17 @@ class Bundles:
 
     def load(self) -> None:
         """Adopt the bundles prepared before a restart, and remove everything else. Blocks on the disk."""
-        found: dict[str, _Ready] = {}
+        loaded: dict[str, _Ready] = {}
         for entry in sorted(self._root.glob("*"), key=lambda path: path.lstat().st_mtime):
             try:
                 record = json.loads((entry / READY_FILE).read_bytes())
                 if record.pop("valid_for") == self._valid_for(entry):
                     paths = {name: set(part) for name, part in record["prepared"].items() if isinstance(part, list)}
                     prepared = Prepared(**record["prepared"] | paths | {"directory": entry / CODE})
-                    found[entry.name] = _Ready(**record | {"prepared": prepared})
+                    loaded[entry.name] = _Ready(**record | {"prepared": prepared})
             except (OSError, ValueError, KeyError, TypeError):
                 logger.debug("a bundle has no finished setup action=bundle_unfinished bundle=%s", entry.name)
-        self._ready = {name: one for name, one in found.items() if one.origin in (None, *found)}
+        self._ready = {name: one for name, one in loaded.items() if one.origin in (None, *loaded)}
         for entry in list(self._root.glob("*")):
             if entry.name not in self._ready:
                 remove_tree(entry)

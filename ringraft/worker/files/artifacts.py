@@ -126,34 +126,34 @@ def find_artifacts(
     ``earlier`` are the files of the attempts that this one has resumed, oldest first and with their hashes.
     If the list ``is_partial``, a file that cannot be stored is left out. Blocks on the disk. Raises StoreError.
     """
-    found, job = Found(is_partial=is_partial, is_job=has_job_files(sources)), JobFiles()
+    files, job = Found(is_partial=is_partial, is_job=has_job_files(sources)), JobFiles()
     try:
         for entry in listed:
-            with found.excusing():
-                found.artifacts += _listed(entry, sources, found)
+            with files.excusing():
+                files.artifacts += _listed(entry, sources, files)
         if is_partial:
-            found.artifacts = [replace(one, is_listed=False) for one in found.artifacts if one.path]
+            files.artifacts = [replace(one, is_listed=False) for one in files.artifacts if one.path]
         if sources.collect:
-            listed_paths = {one.name: one.path for one in found.artifacts if one.path}
-            named = {one.name for one in found.artifacts if one.path and "path" not in one.entry}
-            with found.excusing():
-                for one in _walk(sources.output, "", sources, found):
-                    found.artifacts += [] if one.name in named else [one]
-            with found.excusing():
-                job = _add_job_files(sources, found, listed_paths)
+            listed_paths = {one.name: one.path for one in files.artifacts if one.path}
+            named = {one.name for one in files.artifacts if one.path and "path" not in one.entry}
+            with files.excusing():
+                for one in _walk(sources.output, "", sources, files):
+                    files.artifacts += [] if one.name in named else [one]
+            with files.excusing():
+                job = _add_job_files(sources, files, listed_paths)
         if sources.collect and not is_partial and os.path.lexists(sources.run / DATA_FILE):
-            found.artifacts = _with_data_marked(found.artifacts, sources)
+            files.artifacts = _with_data_marked(files.artifacts, sources)
         if sources.collect and not is_partial and os.path.lexists(sources.run / MARKS_FILE):
-            found.artifacts = _with_marks(found.artifacts, sources)
+            files.artifacts = _with_marks(files.artifacts, sources)
         if earlier:
-            found.artifacts += _rename_earlier(found.artifacts, earlier, sources.uid)
-        if found.is_job:
-            _fit_into_list(found, sources, job.large_folders)
-        elif sum(map(_entry_bytes, found.artifacts)) >= PAYLOAD_BYTES_MAX:
-            _pack_overflow(found, sources)
+            files.artifacts += _rename_earlier(files.artifacts, earlier, sources.uid)
+        if files.is_job:
+            _fit_into_list(files, sources, job.large_folders)
+        elif sum(map(_entry_bytes, files.artifacts)) >= PAYLOAD_BYTES_MAX:
+            _pack_overflow(files, sources)
     except OSError as error:
         raise NoSuchFile(str(error)) from error
-    return found
+    return files
 
 
 def collected_files(sources: Sources) -> Found:
@@ -170,7 +170,7 @@ def has_job_files(sources: Sources) -> bool:
     return os.path.lexists(sources.run / JOB_FILE)
 
 
-def _add_job_files(sources: Sources, found: Found, listed_paths: Mapping[str, Path]) -> JobFiles:
+def _add_job_files(sources: Sources, files: Found, listed_paths: Mapping[str, Path]) -> JobFiles:
     if not has_job_files(sources):
         return JobFiles()
     with open_plain(sources.run / JOB_FILE, sources.uid) as file:
@@ -180,11 +180,11 @@ def _add_job_files(sources: Sources, found: Found, listed_paths: Mapping[str, Pa
         except msgspec.DecodeError as error:
             raise BadArtifacts(f"{JOB_FILE} is invalid ({error}); do not write to it") from None
     for name, encoded_path in job.files:
-        with found.excusing():
+        with files.excusing():
             path = Path(os.fsdecode(encoded_path))
             if name not in listed_paths or not path.samefile(listed_paths[name]):
                 entry = {"name": CLASH_PREFIX + name if name in listed_paths else name}
-                found.artifacts.append(Artifact(entry, path, path.lstat().st_size, is_listed=False))
+                files.artifacts.append(Artifact(entry, path, path.lstat().st_size, is_listed=False))
     return job
 
 
@@ -231,7 +231,7 @@ def _marks_of(artifact: Artifact) -> tuple[tuple[str, int], ...]:
     return tuple((name, value) for name, value in fields if value is False or (name != "data" and type(value) is int))
 
 
-def _listed(entry: Any, sources: Sources, found: Found) -> list[Artifact]:
+def _listed(entry: Any, sources: Sources, files: Found) -> list[Artifact]:
     """Resolve one listed entry. An entry that names no file, such as a URL, is returned unchanged."""
     if isinstance(entry, str) and entry and os.path.exists(sources.workdir / entry):
         entry = {"path": entry}
@@ -252,17 +252,17 @@ def _listed(entry: Any, sources: Sources, found: Found) -> list[Artifact]:
         name = entry["name"]
     target = _target(path, name, sources)
     if target.is_dir():
-        return [] if is_collected else list(_walk(target, f"{name}/".removeprefix("./"), sources, found))
+        return [] if is_collected else list(_walk(target, f"{name}/".removeprefix("./"), sources, files))
     kept = {key: value for key, value in entry.items() if key != "path" or not is_collected}
     return [Artifact(kept | {"name": name}, target, target.stat().st_size)]
 
 
-def _walk(top: Path, top_name: str, sources: Sources, found: Found) -> Iterator[Artifact]:
+def _walk(top: Path, top_name: str, sources: Sources, files: Found) -> Iterator[Artifact]:
     pending, count = [(_target(top, top_name or "the output directory", sources), top_name)], 0
     while pending:
         directory, prefix = pending.pop()
         paths = []
-        with found.excusing():
+        with files.excusing():
             paths = sorted(directory.iterdir())
         for path in paths:
             name = prefix + safe_name(path.name)
@@ -270,22 +270,22 @@ def _walk(top: Path, top_name: str, sources: Sources, found: Found) -> Iterator[
                 raise BadArtifacts(
                     f"{top_name or 'the output'} has more than {FILES_MAX} files; pack them into one tar or zip file"
                 )
-            with found.excusing():
+            with files.excusing():
                 if not os.path.exists(path):
-                    found.notes.append(f"{name} is not stored: it is a broken symbolic link")
+                    files.notes.append(f"{name} is not stored: it is a broken symbolic link")
                     continue
                 target = _target(path, name, sources)
                 status = target.stat()
                 if stat.S_ISREG(status.st_mode):
                     yield Artifact({"name": name}, target, status.st_size, is_listed=False)
                 elif not stat.S_ISDIR(status.st_mode):
-                    found.notes.append(f"{name} is not stored: it is a socket, a pipe or a device")
+                    files.notes.append(f"{name} is not stored: it is a socket, a pipe or a device")
                 elif not path.is_symlink():
                     pending.append((path, f"{name}/"))
-                elif found.is_job and top == sources.output:
+                elif files.is_job and top == sources.output:
                     continue  # ``JobFiles`` has what the link leads to.
                 elif target.is_relative_to(os.path.realpath(top)):
-                    found.notes.append(
+                    files.notes.append(
                         f"{name} is not stored: it is a symbolic link to a directory that is already stored"
                     )
                 else:
@@ -314,25 +314,25 @@ def _entry_bytes(artifact: Artifact) -> int:
     return len(json.dumps(entry, separators=(",", ":"), ensure_ascii=False).encode(errors="replace")) + 1
 
 
-def _fit_into_list(found: Found, sources: Sources, folders: Sequence[LargeFolder]) -> None:
+def _fit_into_list(files: Found, sources: Sources, folders: Sequence[LargeFolder]) -> None:
     """Pack a job's smaller files if its list cannot name them all, and add its large folders to the list."""
     extra = {large_folders.FIELD: [folder.as_json() for folder in folders]} if folders else {}
     room = PAYLOAD_BYTES_MAX - _entry_bytes(Artifact(extra))
-    if sum(map(_entry_bytes, found.artifacts)) >= room:
-        _pack_smaller_files(found, sources, room)
-    for position, artifact in enumerate(found.artifacts):
+    if sum(map(_entry_bytes, files.artifacts)) >= room:
+        _pack_smaller_files(files, sources, room)
+    for position, artifact in enumerate(files.artifacts):
         if artifact.path is not None:
-            found.artifacts[position] = replace(artifact, entry=artifact.entry | extra)
+            files.artifacts[position] = replace(artifact, entry=artifact.entry | extra)
             break
 
 
-def _pack_smaller_files(found: Found, sources: Sources, room: int) -> None:
-    kept = [artifact for artifact in found.artifacts if artifact.is_listed]
+def _pack_smaller_files(files: Found, sources: Sources, room: int) -> None:
+    kept = [artifact for artifact in files.artifacts if artifact.is_listed]
     used = sum(map(_entry_bytes, kept))
     if used + OVERFLOW_ENTRY_BYTES > room:
         raise BadArtifacts(f"the list of artifacts is over {PAYLOAD_BYTES_MAX} bytes; list their directory instead")
     # By the order of magnitude only, so that the files which one job lists and another packs are neighbours.
-    others = [artifact for artifact in found.artifacts if not artifact.is_listed]
+    others = [artifact for artifact in files.artifacts if not artifact.is_listed]
     extensions = Counter(os.path.splitext(artifact.name)[1] for artifact in others)
 
     def rank(artifact: Artifact) -> tuple[bool, int, str]:
@@ -345,7 +345,7 @@ def _pack_smaller_files(found: Found, sources: Sources, room: int) -> None:
         assert artifact.path is not None
         is_full = is_full or used + _entry_bytes(artifact) > LISTED_SHARE * PAYLOAD_BYTES_MAX
         if is_full:
-            with found.excusing():
+            with files.excusing():
                 members.append(read_member(artifact.name, artifact.path, sources.uid))
         else:
             kept.append(artifact)
@@ -357,19 +357,19 @@ def _pack_smaller_files(found: Found, sources: Sources, room: int) -> None:
         return needed <= min(PACKS_SHARE * PAYLOAD_BYTES_MAX, room - used)
 
     for pack in plan_packs(members, fits):
-        with found.excusing(), _new_archive(sources) as (path, file):
+        with files.excusing(), _new_archive(sources) as (path, file):
             entry = {"name": pack.write(file, sources.uid), "packed": pack.files}
             kept.append(Artifact(entry, path, file.tell()))
-    found.artifacts = kept
-    found.notes.append(f"the {len(members)} smaller files are stored in tar archives, which 'work download' unpacks")
+    files.artifacts = kept
+    files.notes.append(f"the {len(members)} smaller files are stored in tar archives, which 'work download' unpacks")
 
 
-def _pack_overflow(found: Found, sources: Sources) -> None:
+def _pack_overflow(files: Found, sources: Sources) -> None:
     """Keep the files that the result or the cluster reads by name, and the largest others.
 
     The rest go into a tar archive. Files with other ``MARKS``, such as those that are not data, get their own.
     """
-    kinds = sorted({(), *(_marks_of(one) for one in found.artifacts if one.path is not None)})
+    kinds = sorted({(), *(_marks_of(one) for one in files.artifacts if one.path is not None)})
     room = PAYLOAD_BYTES_MAX - OVERFLOW_ENTRY_BYTES * len(kinds)
     packed: list[Artifact] = []
     model = _model_name(sources)
@@ -378,19 +378,19 @@ def _pack_overflow(found: Found, sources: Sources) -> None:
         name = "" if one.is_listed else one.name
         return not one.is_listed, name != model, name != VIEWER_FILE, -one.size_bytes
 
-    for artifact in sorted(found.artifacts, key=rank):
+    for artifact in sorted(files.artifacts, key=rank):
         room -= _entry_bytes(artifact)
         if room < 0 and artifact.is_listed:
             raise BadArtifacts(f"the list of artifacts is over {PAYLOAD_BYTES_MAX} bytes; list their directory instead")
         if room < 0:
             packed.append(artifact)
     gone = set(map(id, packed))
-    found.artifacts = [artifact for artifact in found.artifacts if id(artifact) not in gone]
+    files.artifacts = [artifact for artifact in files.artifacts if id(artifact) not in gone]
     for marks in kinds:
         if some := [one for one in packed if _marks_of(one) == marks]:
             entry = {"name": OVERFLOW_NAME, "packed": len(some), **dict(marks)}
-            found.artifacts.append(Artifact(entry, _archive(some, sources)))
-    found.notes.append(f"the {len(packed)} smallest files are stored in {OVERFLOW_NAME}, which 'work download' unpacks")
+            files.artifacts.append(Artifact(entry, _archive(some, sources)))
+    files.notes.append(f"the {len(packed)} smallest files are stored in {OVERFLOW_NAME}, which 'work download' unpacks")
 
 
 def _model_name(sources: Sources) -> str | None:

@@ -192,19 +192,19 @@ class Cache:
 
     def _list(self) -> list[tuple[float, int, str]]:
         """Count the cache, and return (time of last use, bytes, SHA-256) of its stored files, oldest first."""
-        store, found = self._store, []
+        store, files = self._store, []
         self._is_stale = False
         self._measure_pod()
         if self._is_voter:
             for sha256 in self._files.elsewhere():
                 with contextlib.suppress(FileNotFoundError):
-                    found.append(((known := store.path(sha256).stat()).st_mtime, known.st_size, sha256))
+                    files.append(((known := store.path(sha256).stat()).st_mtime, known.st_size, sha256))
         else:
-            found = [(used_s, size, sha256) for name in store.folders() for sha256, size, used_s in store.folder(name)]
-        self._used_bytes = sum(size for _, size, _ in found)
+            files = [(used_s, size, sha256) for name in store.folders() for sha256, size, used_s in store.folder(name)]
+        self._used_bytes = sum(size for _, size, _ in files)
         if self._limit_bytes != math.inf:
             self._used_bytes += sum(size for one in self._directories for size in _unlinked_sizes(one))
-        return sorted(found)
+        return sorted(files)
 
     def _evict(self, listed: Sequence[tuple[float, int, str]], wanted_bytes: float) -> int:
         old_s, freed, gone = max(self._began_s, wall_s() - IDLE_S), 0, []

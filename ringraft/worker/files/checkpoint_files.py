@@ -116,16 +116,16 @@ def scan(directory: Path, kind: Kind = CHECKPOINT, borrowed: Tree | None = None)
     while pending:
         prefix = pending.pop()
         with contextlib.suppress(FileNotFoundError), os.scandir(directory / prefix) as entries:
-            for one in entries:
-                if one.name.endswith(kind.skipped):
+            for child in entries:
+                if child.name.endswith(kind.skipped):
                     continue
-                found = one.stat(follow_symlinks=False)
-                if stat.S_ISDIR(found.st_mode):
-                    tree[prefix + one.name] = Entry(found.st_mode)
-                    pending.append(f"{prefix}{one.name}/")
-                elif stat.S_ISREG(found.st_mode) or stat.S_ISLNK(found.st_mode):
-                    times = found.st_mtime_ns, found.st_ctime_ns
-                    tree[prefix + one.name] = Entry(found.st_mode, found.st_size, found.st_ino, *times)
+                info = child.stat(follow_symlinks=False)
+                if stat.S_ISDIR(info.st_mode):
+                    tree[prefix + child.name] = Entry(info.st_mode)
+                    pending.append(f"{prefix}{child.name}/")
+                elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode):
+                    times = info.st_mtime_ns, info.st_ctime_ns
+                    tree[prefix + child.name] = Entry(info.st_mode, info.st_size, info.st_ino, *times)
                 if len(tree) > ENTRIES_MAX:
                     raise BadCheckpoint(
                         f"{kind.name} has more than {ENTRIES_MAX} files; write fewer, or pack them into one"

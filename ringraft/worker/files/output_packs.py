@@ -67,13 +67,13 @@ class PackedOutput:
 
 def scan(sources: Sources) -> tuple[dict[Source, Entry], list[str]]:
     """Return the files of the output directory, and a note for each one that cannot be stored."""
-    found, entries = collected_files(sources), {}
-    for artifact in found.artifacts:
+    files, entries = collected_files(sources), {}
+    for artifact in files.artifacts:
         name = artifact.name
         if artifact.path is not None and not any(part.endswith(TEMPORARY_SUFFIXES) for part in name.split("/")):
-            with found.excusing():
+            with files.excusing():
                 entries[Source(name, artifact.path)] = _entry(artifact.path.lstat())
-    return entries, found.notes
+    return entries, files.notes
 
 
 def _entry(status: os.stat_result) -> Entry:

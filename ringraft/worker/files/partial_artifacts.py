@@ -41,12 +41,12 @@ async def store_partial(
     entries: list[StoredArtifact] = []
     unstored = []
     try:
-        found = await asyncio.to_thread(
+        files = await asyncio.to_thread(
             find_artifacts, listed if isinstance(listed, list) else [], sources, is_partial=True
         )
     except StoreError as error:
-        found = Found(notes=[f"{NOT_KEPT}: {error}"])
-    for artifact in found.artifacts:
+        files = Found(notes=[f"{NOT_KEPT}: {error}"])
+    for artifact in files.artifacts:
         if (path := artifact.path) is not None:
             try:
                 stored = await staging.files.keep(path, sources.uid, is_disposable=sources.is_disposable(path))
@@ -55,12 +55,12 @@ async def store_partial(
                 if not isinstance(error, EXPECTED_ERRORS):
                     logger.exception("cannot store a file action=run_broke path=%s", path)
                     reason = internal_error(error)
-                found.notes.append(f"{artifact.name} is not stored: {reason}")
+                files.notes.append(f"{artifact.name} is not stored: {reason}")
                 if artifact.size_bytes:
                     unstored.append(NotKept(artifact.name, artifact.size_bytes, reason))
             else:
                 entries.append(artifact.entry | {"sha256": stored.sha256, "bytes": stored.size_bytes})
-    for line in found.notes:
+    for line in files.notes:
         note(line)
     return entries, unstored
 

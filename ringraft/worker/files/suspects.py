@@ -71,13 +71,13 @@ def _last_path_in(text: str) -> Suspect | None:
 def _damaged(files: Sequence[tuple[str, Path]]) -> list[tuple[str, Path]]:
     """The newest file that cannot be decompressed, if there is time to find it."""
     until_s = time.monotonic() + CHECK_S
-    for one in reversed(files):
+    for file in reversed(files):
         if time.monotonic() > until_s:
             break
         try:
-            _read(one[1], until_s)
+            _read(file[1], until_s)
         except (EOFError, gzip.BadGzipFile, zipfile.BadZipFile, zlib.error):
-            return [one]
+            return [file]
         except (NoSuchFile, OSError, RuntimeError, ValueError):
             continue  # Such as an encrypted archive, which may be sound.
     return []

@@ -90,23 +90,23 @@ class TrainerStates:
         until.callback(self._locks[key].release)
         root = Path(await asyncio.to_thread(os.path.realpath, self._staging.root / DIRECTORY))
         state = await self._state_of(key)
-        directory, files, known = root / _name(key), state["files"] if state else [], self._packed.pop(key, None)
+        directory, files, packed = root / _name(key), state["files"] if state else [], self._packed.pop(key, None)
         await in_thread(self._prune, root, user)
-        if known is None or known.files[:1] != files[:1] or not await in_thread(_holds, directory, known.tree):
+        if packed is None or packed.files[:1] != files[:1] or not await in_thread(_holds, directory, packed.tree):
             if missing := await self._staging.fetch(files, note):
                 raise TransferFailed(
                     f"the trainer's state cannot be fetched: {next(iter(missing.values()))}. If it is lost, go back "
                     f"to an earlier one with 'ringraft model rollback {key}@N', or replace it "
                     f"with 'ringraft dataset import {key} --state DIR'; an empty DIR starts afresh"
                 )
-            known = await in_thread(_unpacked, self._staging.files.store, files, directory, user)
-        if known is not None:
-            self._packed[key] = known
+            packed = await in_thread(_unpacked, self._staging.files.store, files, directory, user)
+        if packed is not None:
+            self._packed[key] = packed
         if state is None:
-            return Restored(key, directory, known)
+            return Restored(key, directory, packed)
         work_id, saved_files, token = self._last_saves.get(key, ("", [], 0))
         is_own = (work_id, saved_files) == (state["work_id"], files)
-        return Restored(key, directory, known, state["work_id"], token if is_own else 0)
+        return Restored(key, directory, packed, state["work_id"], token if is_own else 0)
 
     def release(self, wanted_bytes: float) -> None:
         """Delete the working copies that no training has. The next one restores its own. Blocks on the disk."""

@@ -223,7 +223,7 @@ class Windows:
             _remove_all(self._staging.files.store, directory)
 
     async def _fetch_new(self, key: str) -> None:
-        first, born, until_s, loop_id = known = self._followed[key]
+        first, born, until_s, loop_id = followed = self._followed[key]
         CAUSE.set(loop_id)
         try:
             page: DatasetItems = await self._cluster.get(
@@ -242,7 +242,7 @@ class Windows:
         ]
         await self._staging.try_fetch([sha256 for sha256, _ in files])
         async with self._locks[key]:
-            if self._followed[key] is not known:
+            if self._followed[key] is not followed:
                 return  # A training has begun meanwhile, and may have these files.
             # Excluded items are not listed.
             last = page["items"][-1]["position"] if page["items"] else first - 1
@@ -420,7 +420,7 @@ def _open(store: Store, directory: Path, user: User | None) -> dict[str, str]:
 
 def _intact(staging: Staging, directory: Path, files: Files, sizes: Mapping[str, str]) -> dict[str, list[str]]:
     """The paths of the copies that exist and are unchanged, by SHA-256."""
-    found = {}
+    intact = {}
     for sha256, time_ms in files:
         if (size := sizes.get(f"{time_ms}-{sha256}")) is None:
             continue
@@ -433,8 +433,8 @@ def _intact(staging: Staging, directory: Path, files: Files, sizes: Mapping[str,
             # A restart has ended the guards. A small file never had one.
             is_spare = staging.files.is_spare(sha256, is_old=True)
             if lengths[0] < GUARDED_BYTES_MIN or staging.files.store.protect(sha256, Path(paths[0]), is_spare=is_spare):
-                found[sha256] = list(paths)
-    return found
+                intact[sha256] = list(paths)
+    return intact
 
 
 def _listed(directory: str) -> Iterator[tuple[int, int, str]]:
@@ -454,7 +454,7 @@ def _times_of(time_ms: int, count: int) -> list[int]:
 
 def _placed(staging: Staging, directory: Path, files: Files) -> dict[str, list[str]]:
     """Link or copy stored files, and return their paths by SHA-256. Raises StoreError, ArgumentError, OSError."""
-    found, store = {}, staging.files.store
+    placed, store = {}, staging.files.store
     for sha256, time_ms in files:
         if not store.has(sha256):
             continue
@@ -479,8 +479,8 @@ def _placed(staging: Staging, directory: Path, files: Files) -> dict[str, list[s
         whole = directory / f"{time_ms}-{sha256}-{sum(path.stat().st_size for path in paths)}"
         remove_tree(whole)
         partial.rename(whole)
-        found[sha256] = [str(whole / path.relative_to(partial)) for path in paths]
-    return found
+        placed[sha256] = [str(whole / path.relative_to(partial)) for path in paths]
+    return placed
 
 
 def _unpack_ahead(staging: Staging, directory: Path, files: Files) -> dict[str, int]:

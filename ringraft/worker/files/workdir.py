@@ -62,16 +62,16 @@ class Prepared:
 
 def list_tree(directory: Path) -> dict[str, os.stat_result]:
     """Everything below ``directory`` by relative path. Links are not followed. Raises OSError."""
-    found: dict[str, os.stat_result] = {}
+    tree: dict[str, os.stat_result] = {}
     pending = [""]
     while pending:
         prefix = pending.pop()
         with os.scandir(directory / prefix) as entries:
             for entry in entries:
-                found[prefix + entry.name] = entry.stat(follow_symlinks=False)
+                tree[prefix + entry.name] = entry.stat(follow_symlinks=False)
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(f"{prefix}{entry.name}/")
-    return found
+    return tree
 
 
 def survey(directory: Path, unpacked: Collection[str]) -> Prepared:
@@ -201,14 +201,14 @@ class _Copier:
             except OSError:  # Another file system, or one without hard links.
                 os.symlink(entry.path, target)
             return
-        found = entry.stat()
+        info = entry.stat()
         if is_relocated and b"\0" not in (text := Path(entry).read_bytes()):
             with open(target, "xb") as file:
                 file.write(self._relocated(text))
-                os.fchmod(file.fileno(), found.st_mode & 0o777)
+                os.fchmod(file.fileno(), info.st_mode & 0o777)
         else:
-            copy_file(entry.path, target, found.st_mode & 0o777)
-        os.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))  # The make tool compares mtimes.
+            copy_file(entry.path, target, info.st_mode & 0o777)
+        os.utime(target, ns=(info.st_atime_ns, info.st_mtime_ns))  # The make tool compares mtimes.
 
     def _relocated(self, text: bytes) -> bytes:
         for form in (os.path.realpath, str):

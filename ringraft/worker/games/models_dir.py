@@ -23,10 +23,10 @@ def install(staged: Path, sha256: str, models_dir: Path) -> Path:
 
     Raises BadDirectory, OSError.
     """
-    known, partial = sorted(models_dir.iterdir()), models_dir.with_name("next-model")
+    models, partial = sorted(models_dir.iterdir()), models_dir.with_name("next-model")
     is_packed = packed_directory.is_packed(staged)
-    if known and known[-1].name.endswith(sha256[:MODEL_HASH_CHARS]):
-        return known[-1] if is_packed else known[-1] / staged.name
+    if models and models[-1].name.endswith(sha256[:MODEL_HASH_CHARS]):
+        return models[-1] if is_packed else models[-1] / staged.name
     shutil.rmtree(partial, ignore_errors=True)
     partial.mkdir()
     if is_packed:
@@ -34,12 +34,12 @@ def install(staged: Path, sha256: str, models_dir: Path) -> Path:
     else:
         (whole := partial / "model").mkdir()
         copy_file(staged, whole / staged.name, 0o444)
-    now_ns = max([time.time_ns(), *(last.stat().st_mtime_ns + STEP_NS for last in known[-1:])])
+    now_ns = max([time.time_ns(), *(last.stat().st_mtime_ns + STEP_NS for last in models[-1:])])
     for path in (*whole.rglob("*"), whole):
         os.utime(path, ns=(now_ns, now_ns))
-    numbers = [int(number) for path in known if (number := path.name.partition("-")[0]).isdecimal()]
+    numbers = [int(number) for path in models if (number := path.name.partition("-")[0]).isdecimal()]
     current = whole.rename(models_dir / f"{max(numbers, default=0) + 1:08d}-{sha256[:MODEL_HASH_CHARS]}")
-    for old in known[: 1 - KEPT]:
+    for old in models[: 1 - KEPT]:
         old.rename(partial / old.name)  # It also goes whole.
     shutil.rmtree(partial, ignore_errors=True)
     return current if is_packed else current / staged.name

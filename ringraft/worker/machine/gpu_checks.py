@@ -97,7 +97,7 @@ class GpuChecks:
 
         A program that started before the fault may still work, and its load shows that.
         """
-        found, now_s = {}, self._clock.monotonic_s()
+        faults, now_s = {}, self._clock.monotonic_s()
         for name, condition in self._conditions.items():
             gpu, fault = self._health.detection.gpus.get(name), self._fault(name)
             if fault is None or (gpu is not None and not is_idle(gpu.percent, is_held=True)):
@@ -105,8 +105,8 @@ class GpuChecks:
             elif condition.useless_since_s is None:
                 condition.useless_since_s = now_s
             elif now_s - condition.useless_since_s >= STOP_AFTER_S:
-                found[name] = fault
-        return found
+                faults[name] = fault
+        return faults
 
     async def blame(self, names: Sequence[str], end_program: Callable[[], None]) -> str | None:
         """Check the GPUs on which a program has just failed, and return the fault of one if there is any.

@@ -53,23 +53,23 @@ def detect(capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> Detect
     if "gpus" in capabilities and all(gpu_models.is_other_vendor(gpu.name) for gpu in named):
         return _unchecked(named)
     try:
-        found = _visible(nvml_process.SHARED.devices())
+        detection = _visible(nvml_process.SHARED.devices())
     except nvml.NoLibrary as error:
-        found = _unchecked(named)
+        detection = _unchecked(named)
         if named or error.has_driver:
-            found.notes.append(f"{'the declared GPUs are not checked' if named else 'no GPU is offered'}: {error}")
-        return found
+            detection.notes.append(f"{'the declared GPUs are not checked' if named else 'no GPU is offered'}: {error}")
+        return detection
     except nvml.DriverFailure as error:
-        found = Detection(lacks_declared=bool(named))
+        detection = Detection(lacks_declared=bool(named))
         # Machine images with NVIDIA's library are also used on machines without a GPU.
-        (found.failures if named or error.is_loaded else found.notes).append(str(error))
-        return found
+        (detection.failures if named or error.is_loaded else detection.notes).append(str(error))
+        return detection
     if named:
-        _reconcile(found, named, all_gpus=all_gpus)
-    if len(found.gpus) > GPUS_MAX:
-        found.notes.append(f"only {GPUS_MAX} of the {len(found.gpus)} GPUs are offered")
-        found.gpus = dict(list(found.gpus.items())[:GPUS_MAX])
-    return found
+        _reconcile(detection, named, all_gpus=all_gpus)
+    if len(detection.gpus) > GPUS_MAX:
+        detection.notes.append(f"only {GPUS_MAX} of the {len(detection.gpus)} GPUs are offered")
+        detection.gpus = dict(list(detection.gpus.items())[:GPUS_MAX])
+    return detection
 
 
 def _unchecked(named: Sequence[Gpu]) -> Detection:
@@ -95,22 +95,22 @@ def _given_ids(named: Sequence[Gpu]) -> tuple[Iterable[str], str]:
 
 def _visible(devices: Sequence[Device]) -> Detection:
     """The GPUs that CUDA shows this process. Programs receive UUIDs, which do not depend on the device order."""
-    found, given = Detection(), given_gpus()
+    detection, given = Detection(), given_gpus()
     if given is None:
         for device in devices:
-            _add(found, device)
-        return found
+            _add(detection, device)
+        return detection
     if any(entry[0].isdigit() for entry in given):
-        devices = _in_cuda_order(devices, found)
+        devices = _in_cuda_order(devices, detection)
     lost = [device for device in devices if device.whole_gpu is None]
     chosen: list[Device | Gpu] = []
     for entry in given:
         match _matching(entry, devices):
-            case [one] if one not in chosen:
-                chosen.append(one)
+            case [gpu] if gpu not in chosen:
+                chosen.append(gpu)
             case [_]:
-                found.differences.append(f"CUDA_VISIBLE_DEVICES names {entry} twice, so CUDA shows no GPU")
-                return found
+                detection.differences.append(f"CUDA_VISIBLE_DEVICES names {entry} twice, so CUDA shows no GPU")
+                return detection
             case [] if lost and entry.startswith(("GPU-", "MIG-")):
                 # A failed GPU does not report its UUID.
                 chosen += [device for device in lost if device not in chosen]
@@ -119,11 +119,11 @@ def _visible(devices: Sequence[Device]) -> Detection:
                     f"{entry!r} in CUDA_VISIBLE_DEVICES is not one GPU of this machine: "
                     "CUDA ignores it and all later entries"
                 )
-                (found.differences if re.match(r"\d|GPU-|MIG-", entry) else found.notes).append(message)
+                (detection.differences if re.match(r"\d|GPU-|MIG-", entry) else detection.notes).append(message)
                 break
-    for one in chosen:
-        _add(found, one)
-    return found
+    for gpu in chosen:
+        _add(detection, gpu)
+    return detection
 
 
 def _matching(entry: str, devices: Sequence[Device]) -> Sequence[Device | Gpu]:
@@ -142,14 +142,14 @@ def _has_prefix(gpu: Gpu, entry: str) -> bool:
     return (gpu.uuid or "").lower().startswith(entry.lower())
 
 
-def _in_cuda_order(devices: Sequence[Device], found: Detection) -> Sequence[Device]:
+def _in_cuda_order(devices: Sequence[Device], detection: Detection) -> Sequence[Device]:
     """Sort as CUDA does: fastest first and then by PCI address, or by address only if ``CUDA_DEVICE_ORDER`` says so."""
     if all(device.bus is not None for device in devices):
         devices = sorted(devices, key=lambda device: device.bus or ())
     names = {device.whole_gpu.name for device in devices if device.whole_gpu is not None}
     if len(names) < 2 or inherited_environment().get("CUDA_DEVICE_ORDER") == "PCI_BUS_ID":
         return devices
-    found.notes.append(
+    detection.notes.append(
         "the GPUs differ, so CUDA's fastest-first numbering of CUDA_VISIBLE_DEVICES is estimated: "
         "use UUIDs, or set CUDA_DEVICE_ORDER=PCI_BUS_ID"
     )
@@ -163,29 +163,31 @@ def _in_cuda_order(devices: Sequence[Device], found: Detection) -> Sequence[Devi
     return sorted(devices, key=speed, reverse=True)
 
 
-def _add(found: Detection, one: Device | Gpu) -> None:
+def _add(result: Detection, device: Device | Gpu) -> None:
     """Add to the offered GPUs a MIG slice, a whole GPU, or all the slices of a GPU in MIG mode."""
     gpus: Sequence[Gpu] = ()
-    if isinstance(one, Gpu):
-        gpus = (one,)
-    elif one.whole_gpu is None:
-        found.failures.append(f"GPU {one.index} does not answer and is not offered ({one.error}): see nvidia-smi")
-    elif one.slices == ():
-        found.notes.append(f"GPU {one.index} is in MIG mode and has no visible MIG instances, so it is not offered")
+    if isinstance(device, Gpu):
+        gpus = (device,)
+    elif device.whole_gpu is None:
+        result.failures.append(
+            f"GPU {device.index} does not answer and is not offered ({device.error}): see nvidia-smi"
+        )
+    elif device.slices == ():
+        result.notes.append(f"GPU {device.index} is in MIG mode and has no visible MIG instances, so it is not offered")
     else:
-        gpus = one.slices or (one.whole_gpu,)
-        if one.is_exclusive:
-            found.exclusive.add(one.whole_gpu.uuid or "")
-            found.notes.append(
-                f"GPU {one.index} is in exclusive compute mode, so a fraction takes all of it; "
-                f"to share it, run nvidia-smi -i {one.index} -c DEFAULT"
+        gpus = device.slices or (device.whole_gpu,)
+        if device.is_exclusive:
+            result.exclusive.add(device.whole_gpu.uuid or "")
+            result.notes.append(
+                f"GPU {device.index} is in exclusive compute mode, so a fraction takes all of it; "
+                f"to share it, run nvidia-smi -i {device.index} -c DEFAULT"
             )
-    found.gpus |= {gpu.uuid or "": gpu for gpu in gpus}
+    result.gpus |= {gpu.uuid or "": gpu for gpu in gpus}
 
 
-def _reconcile(found: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> None:
+def _reconcile(result: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> None:
     """Keep the detected GPUs that match the declared ones, and record the mismatches."""
-    detected, left, kept, unmatched = found.gpus, dict(found.gpus), {}, []
+    detected, left, kept, unmatched = result.gpus, dict(result.gpus), {}, []
     for declared in named:
         meant = [
             name for name, gpu in left.items() if gpu_models.is_named(declared.name, gpu.name, _offered_gb(gpu) or 0)
@@ -202,16 +204,18 @@ def _reconcile(found: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> Non
                 and all(abs(declared_gb - (size or 0)) > SAME_MEMORY_GB for size in sizes_gb)
             ):
                 message = f"{gpu.name} is declared with {declared_gb:g} GB and has {sizes_gb[1]:g} GB"
-                found.differences += [] if message in found.differences else [message]
+                result.differences += [] if message in result.differences else [message]
     if unmatched and (not all_gpus or not kept):
         # The machine does not match the settings, so its GPUs are offered under their real names.
         kept |= list(left.items())[: None if all_gpus else len(unmatched)]
         where = "" if given_gpus() is None else " within CUDA_VISIBLE_DEVICES"
-        found.differences.append(f"{_listed(named)} declared, but the driver lists {_listed(detected.values())}{where}")
-    found.gpus = {name: kept[name] for name in detected if name in kept}
-    found.lacks_declared = len(kept) < len(named)
+        result.differences.append(
+            f"{_listed(named)} declared, but the driver lists {_listed(detected.values())}{where}"
+        )
+    result.gpus = {name: kept[name] for name in detected if name in kept}
+    result.lacks_declared = len(kept) < len(named)
     if unused := [gpu for name, gpu in detected.items() if name not in kept]:
-        found.notes.append(f"{_listed(unused)} not offered, because the settings declare {_listed(named)}")
+        result.notes.append(f"{_listed(unused)} not offered, because the settings declare {_listed(named)}")
 
 
 def _as_offered(gpu: Gpu, *, is_exclusive: bool) -> dict[str, Any]:

@@ -26,12 +26,12 @@ def local_gpus(requirements: Mapping[str, Any] | None, *, may_borrow: bool = Fal
     wanted = Needs.of(requirements).gpu
     if wanted is None and not may_borrow:
         return LocalGpus(())
-    count, found = max(1, math.ceil(gpu_count(wanted))), detect({})
-    if found.gpus:
-        gpus = Gpus(found.offered, tuple(found.gpus))
-        for name, gpu in found.gpus.items():
+    count, detection = max(1, math.ceil(gpu_count(wanted))), detect({})
+    if detection.gpus:
+        gpus = Gpus(detection.offered, tuple(detection.gpus))
+        for name, gpu in detection.gpus.items():
             gpus.note_foreign_memory(name, gpu.vram_used_gb or 0)
-        fits = wanted is None or sum(fits_gpu(wanted, gpu) for gpu in found.offered) >= count
+        fits = wanted is None or sum(fits_gpu(wanted, gpu) for gpu in detection.offered) >= count
         gpus.reserve(0, wanted if fits and wanted is not None else {"count": count})
         ids = gpus.gpu_ids_of(0)
     else:
@@ -41,9 +41,9 @@ def local_gpus(requirements: Mapping[str, Any] | None, *, may_borrow: bool = Fal
         return LocalGpus(ids or None)
     asked = f"asks for the GPU {json.dumps(wanted)}"
     if ids:
-        names = ", ".join(found.gpus[name].name if name in found.gpus else name for name in ids)
+        names = ", ".join(detection.gpus[name].name if name in detection.gpus else name for name in ids)
         return LocalGpus(ids, f"{asked}, which this machine lacks, and runs on {names}")
-    causes = "".join(f" ({cause})" for cause in (*found.failures, *found.differences, *found.notes))
+    causes = "".join(f" ({cause})" for cause in (*detection.failures, *detection.differences, *detection.notes))
     return LocalGpus(
         None, f"{asked}, and runs without, because none was found{causes}; name a GPU in {CUDA} if there is one"
     )

@@ -87,15 +87,15 @@ class Session:
             if not self._is_open:
                 nvml.nvmlInit()
                 self._is_open = True
-            found = [one for index in range(nvml.nvmlDeviceGetCount()) if (one := _device(nvml, index)) is not None]
+            devices = [one for index in range(nvml.nvmlDeviceGetCount()) if (one := _device(nvml, index)) is not None]
         except nvml.NVMLError as error:
             self._close(nvml)
             if _is(error, "LibraryNotFound"):
                 raise NoLibrary(NOT_FOUND) from None
             raise DriverFailure(str(error), is_loaded=not _is(error, "DriverNotLoaded")) from None
-        if any(one.whole_gpu is None or one.whole_gpu.errors for one in found):
+        if any(one.whole_gpu is None or one.whole_gpu.errors for one in devices):
             self._close(nvml)
-        return found
+        return devices
 
     def _close(self, nvml: Any) -> None:
         if self._is_open:

@@ -43,16 +43,16 @@ class User:
     def find(cls, name: str) -> User:
         """Look up a user. Raises NoSuchUser if this process cannot or must not start programs as that user."""
         try:
-            found = pwd.getpwnam(name)
+            account = pwd.getpwnam(name)
         except KeyError:
             raise NoSuchUser(
                 f"worker.user {name}: this machine has no such user; run useradd --system {name}"
             ) from None
-        if found.pw_uid == 0:
+        if account.pw_uid == 0:
             raise NoSuchUser(f"worker.user {name}: this user is root; name another user, or remove the setting")
         if os.geteuid() != 0:
             raise NoSuchUser(f"worker.user {name}: only a worker that runs as root can start programs as another user")
-        return cls(name, found.pw_uid, found.pw_gid, found.pw_dir)
+        return cls(name, account.pw_uid, account.pw_gid, account.pw_dir)
 
     def grant_data_dir(self, data_dir: Path, allowed: Iterable[str]) -> None:
         """Let the user traverse ``data_dir`` and its subdirectories ``allowed``, and close all other entries to it."""

@@ -171,13 +171,13 @@ def unenforced_limits(config: GroupConfig, groups: Groups | NoGroups) -> str | N
     return f"{' and '.join(asked)}, because {groups}" if asked and isinstance(groups, NoGroups) else None
 
 
-def take(found: Mapping[str, Path]) -> dict[str, Path]:
+def take(groups: Mapping[str, Path]) -> dict[str, Path]:
     """Take over the worker's group. Returns its directory for each controller. Raises NoGroups, OSError."""
-    own = {name: found[name] for name in CONTROLLERS if name in found}
-    has_one_tree = not own and "" in found
+    own = {name: groups[name] for name in CONTROLLERS if name in groups}
+    has_one_tree = not own and "" in groups
     if has_one_tree:
-        offered = (found[""] / "cgroup.controllers").read_text().split()
-        own = {name: found[""] for name in CONTROLLERS if name in offered}
+        offered = (groups[""] / "cgroup.controllers").read_text().split()
+        own = {name: groups[""] for name in CONTROLLERS if name in offered}
     lacking = [name for name in CONTROLLERS if name not in own]
     if lacking:
         raise NoGroups(f"the worker's control group has no controller for {', '.join(lacking)}")
@@ -188,9 +188,9 @@ def take(found: Mapping[str, Path]) -> dict[str, Path]:
         if not os.access(folder, os.W_OK):
             raise NoGroups(f"{folder} is not writable by the worker")
     if has_one_tree:
-        (found[""] / WORKER).mkdir()
-        (found[""] / WORKER / PROCESSES_FILE).write_text("0")
-        (found[""] / "cgroup.subtree_control").write_text(" ".join(f"+{name}" for name in CONTROLLERS))
+        (groups[""] / WORKER).mkdir()
+        (groups[""] / WORKER / PROCESSES_FILE).write_text("0")
+        (groups[""] / "cgroup.subtree_control").write_text(" ".join(f"+{name}" for name in CONTROLLERS))
     return own
 
 

@@ -329,11 +329,11 @@ def clear_leftovers(runs: Path) -> list[Leftover]:
 
     The caller removes the directories of each returned result after spooling it.
     """
-    found: list[Leftover] = []
+    left: list[Leftover] = []
     remove_short_links(runs)
     # The checkpoint directories come last: a process may still write there, and an artifact may be a link into one.
     for directory in sorted(runs.glob("*.*"), key=lambda path: (path.suffix == SUFFIX, path)):
-        if any(directory == checkpoint_path(runs, one.work_id).parent for one in found):
+        if any(directory == checkpoint_path(runs, one.work_id).parent for one in left):
             continue
         end_leftover(directory)
         item = read_json(directory / ITEM_FILE)
@@ -348,10 +348,10 @@ def clear_leftovers(runs: Path) -> list[Leftover]:
         if isinstance(result, Finished) and not noted and item.get("work_type") == divergence.TRAINING_TYPE:
             result = None if divergence.fault(result.result, directory / METRICS_FILE, owner(directory)) else result
         if isinstance(result, Finished):
-            found.append(Leftover(work_id, int(token), result, directory, os.path.lexists(directory / RESUMED_FILE)))
+            left.append(Leftover(work_id, int(token), result, directory, os.path.lexists(directory / RESUMED_FILE)))
         else:
             remove_tree(directory)
-    return found
+    return left
 
 
 def end_leftover(directory: Path) -> None:

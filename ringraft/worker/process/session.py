@@ -254,16 +254,16 @@ class Session:
         if self._group is not None:
             self._group.kill()
 
-    def explain(self, found: Finished | AttemptFailure) -> Finished | AttemptFailure:
+    def explain(self, outcome: Finished | AttemptFailure) -> Finished | AttemptFailure:
         """Add to a failure's message that a process was killed for lack of memory, or which Python lacks a module."""
-        if not isinstance(found, AttemptFailure):
-            return found
+        if not isinstance(outcome, AttemptFailure):
+            return outcome
         if self.child.oom_message is not None:
-            return replace(found, error=f"{self.child.oom_message}: {found.error}"[:ERROR_CHARS_MAX])
-        if missing_module.is_cause(found.error):
+            return replace(outcome, error=f"{self.child.oom_message}: {outcome.error}"[:ERROR_CHARS_MAX])
+        if missing_module.is_cause(outcome.error):
             advice = missing_module.advice(self._program, self.variables["PATH"])
-            return replace(found, error=f"{found.error.removesuffix('.')}. {advice}"[:ERROR_CHARS_MAX])
-        return found
+            return replace(outcome, error=f"{outcome.error.removesuffix('.')}. {advice}"[:ERROR_CHARS_MAX])
+        return outcome
 
     def _open_streams(self, stdin: bytes | None, theirs: contextlib.ExitStack, *, has_answers: bool) -> list[int]:
         """Return the process's three standard streams, which ``theirs`` closes.

@@ -280,14 +280,14 @@ class Program:
         """Return the builder of the environment. Without ``own`` it is for a warm process, and names no item's file."""
 
         def variables(context: RunContext, link: Path | None) -> dict[str, str]:
-            found = environment(self._executor, context, self._gpus, cpus=self._item.needs.cpus, link=link)
+            env = environment(self._executor, context, self._gpus, cpus=self._item.needs.cpus, link=link)
             if own is not None:
-                found |= {**file_variables(context), **own}
+                env |= {**file_variables(context), **own}
             elif not self._executor.collect:
-                found["RINGRAFT_OUTPUT_DIR"] = str(context.output)
+                env["RINGRAFT_OUTPUT_DIR"] = str(context.output)
             if self._command is not None:
-                found |= self._command.variables
-            return with_gpu_share(found, self._item.needs.gpu)
+                env |= self._command.variables
+            return with_gpu_share(env, self._item.needs.gpu)
 
         return variables
 
@@ -385,23 +385,23 @@ class Program:
         try:
             # A thread costs more than a step with little to do. The loop's own thread never acts as another user.
             is_quick = self._executor.is_plan_light and not may_block and self.context.user is None
-            found = step() if is_quick else await self._as_user(step)
+            outcome = step() if is_quick else await self._as_user(step)
         except (ArgumentError, ProgramFailed, FileMissing, StoreError, OSError) as error:
-            found = raised(error)
+            outcome = raised(error)
         except Exception as error:
             logger.exception("a plan failed unexpectedly action=plan_broke work_id=%s", self._item.work_id)
-            found = raised(error)
-        if isinstance(found, Command) and self._is_signalled:
-            found = AttemptFailure(f"{found.name} was stopped by SIGTERM", True)
+            outcome = raised(error)
+        if isinstance(outcome, Command) and self._is_signalled:
+            outcome = AttemptFailure(f"{outcome.name} was stopped by SIGTERM", True)
         while self._notes:
             self._log.note(self._notes.pop(0))
-        if isinstance(found, AttemptFailure):
-            self._log.note(found.error)
-            self._outcome, self._may_reuse = replace(found, error=printable(found.error, ERROR_CHARS_MAX)), False
-        elif isinstance(found, Finished):
-            self._outcome = found
+        if isinstance(outcome, AttemptFailure):
+            self._log.note(outcome.error)
+            self._outcome, self._may_reuse = replace(outcome, error=printable(outcome.error, ERROR_CHARS_MAX)), False
+        elif isinstance(outcome, Finished):
+            self._outcome = outcome
         else:
-            self._command = found
+            self._command = outcome
 
     async def _as_user(self, function: Callable[..., T], *arguments: object) -> T:
         def call() -> T:
@@ -436,18 +436,18 @@ class Program:
         if isinstance(answer, AttemptFailure):
             raise (ProgramFailed if answer.retryable else WrongResult)(f"{name}: {answer.error}")
         if answer is not None:
-            found = answer["result"] if isinstance(answer.get("result"), dict) else None
+            reply = answer["result"] if isinstance(answer.get("result"), dict) else None
         elif self._warm is not None and not has_stopped_early:
             raise ProgramFailed(f"{name} exited without an answer; {HOW_TO_ANSWER}")
         else:
-            found = next(reversed(self._session.take_answers()), None)
+            reply = next(reversed(self._session.take_answers()), None)
         if self._is_training:  # Before the plan, which would fail without retries if the training left no model.
             written = read_json(self.context.run / RESULT_FILE)
             result = written.get("result") if isinstance(written, dict) else None
-            if error := self._divergence(found if result is None else result):
+            if error := self._divergence(reply if result is None else result):
                 raise ProgramFailed(error)
         opened = self._watcher(self._command).verdicts(self._command.inputs) if self.context.checks_inputs else {}
-        output = Output(None if found is TOO_LONG else found, last_line, found is TOO_LONG, opened, has_stopped_early)
+        output = Output(None if reply is TOO_LONG else reply, last_line, reply is TOO_LONG, opened, has_stopped_early)
         return self._send(output)
 
     def _send(self, output: Output) -> Command | Finished | AttemptFailure:

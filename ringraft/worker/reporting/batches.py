@@ -109,15 +109,15 @@ class Batches:
         for body, on_failure in starts:
             self._send_start(body, on_failure)
         plain = []
-        for one in spooled:
+        for entry in spooled:
             if (
-                one.report.verb == "complete"
-                and not one.report.trace
-                and one.report.body.keys() <= {"result", "artifacts"}
+                entry.report.verb == "complete"
+                and not entry.report.trace
+                and entry.report.body.keys() <= {"result", "artifacts"}
             ):
-                plain.append(one)
+                plain.append(entry)
             else:
-                self._send_report(one)
+                self._send_report(entry)
         if plain:
             self._send_completions(plain)
         if self._idling is not None:

@@ -218,14 +218,14 @@ class Logs:
 
     def path(self, work_id: str) -> Path | None:
         """The log of the item's latest attempt on this worker. Work ids are case-insensitive."""
-        found: dict[int, Path] = {}
+        by_token: dict[int, Path] = {}
         for name in self._names:
             parts = LOG_NAME.match(name)
             if parts is not None and parts["work_id"].lower() == work_id.lower():
-                found[int(parts["token"])] = self._directory / name
-        if not found:
+                by_token[int(parts["token"])] = self._directory / name
+        if not by_token:
             return None
-        if not (path := found[max(found)]).exists():
+        if not (path := by_token[max(by_token)]).exists():
             with contextlib.suppress(OSError):
                 path.touch()
         return path

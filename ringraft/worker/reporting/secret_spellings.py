@@ -76,10 +76,10 @@ def _in_code(text: str) -> Iterator[str]:
 def encodings(text: str) -> set[str]:
     """Return ``text`` in hexadecimal and base64, also as a part of a longer value such as ``user:password``."""
     data = text.encode()
-    found = {data.hex(), data.hex().upper()}
+    spellings = {data.hex(), data.hex().upper()}
     for encode in (base64.b64encode, base64.urlsafe_b64encode):
-        found.add(encode(data).decode())
+        spellings.add(encode(data).decode())
         for before, shared_chars in enumerate((0, 2, 3)):
             # The characters at both ends depend on the bytes around the value.
-            found.add(encode(bytes(before) + data).decode()[shared_chars : (before + len(data)) * 4 // 3])
-    return found
+            spellings.add(encode(bytes(before) + data).decode()[shared_chars : (before + len(data)) * 4 // 3])
+    return spellings

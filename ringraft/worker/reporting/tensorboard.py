@@ -134,15 +134,15 @@ class EventFiles:
                 continue
 
     def _search(self) -> None:
-        start_s, found = time.thread_time(), []
+        start_s, files = time.thread_time(), []
         entries_max = max(SEARCH_ENTRIES_MIN, int(min(1.0, time.time() - self._started_s) * SEARCH_ENTRIES_MAX))
         for entry in islice(self._entries(), entries_max):
             if entry.path not in self._files and (match := FILE_NAME.search(entry.name)) and self._is_written(entry):
                 is_own = int(match[1] or 0) > self._started_s
-                found.append(_File(Path(entry.path), 0.0 if is_own else self._started_s))
+                files.append(_File(Path(entry.path), 0.0 if is_own else self._started_s))
             elif lightning_csv.PATH.search(entry.path) and len(self._csv_logs) < FILES_MAX and self._is_written(entry):
                 self._csv_logs.setdefault(entry.path, lightning_csv.CsvLog())
-        for followed in sorted(found, key=lambda one: one.path):
+        for followed in sorted(files, key=lambda one: one.path):
             if len(self._files) < FILES_MAX:
                 self._files[str(followed.path)] = followed
             else:

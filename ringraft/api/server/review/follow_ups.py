@@ -196,11 +196,11 @@ def _is_clusters(tables: Tables, head: str) -> bool:
 
 def why_no_room(tables: Tables, item: Item, added: tuple[NewItem, ...]) -> str | None:
     """Strangers leave half of the queue's capacity to the others, so that a loop can always add its next items."""
-    limits, known = tables.limits, tables.indexes.shapes
+    limits, live = tables.limits, tables.indexes.shapes
     if len(tables.items) + len(added) > limits.items_max // 2:
         return f"the queue holds {len(tables.items)} items, and follow-ups may fill half of queue.items_max"
     shapes = {ItemSpec("", 0, with_game(tables, new), None, 0, submitter=item.spec.submitter).shape for new in added}
     most = min(limits.shapes_max, limits.classes_max) // 2
-    if (fresh := len(shapes - known.keys())) and len(known) + fresh > most:
-        return f"live items have {len(known)} different types and requirements, and follow-ups may bring that to {most}"
+    if (fresh := len(shapes - live.keys())) and len(live) + fresh > most:
+        return f"live items have {len(live)} different types and requirements, and follow-ups may bring that to {most}"
     return None

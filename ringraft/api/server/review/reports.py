@@ -122,13 +122,13 @@ class Review:
     ) -> Outcome:
         node, op = self._service.node, command.op
         if not isinstance(op, CompleteBatch):
-            if isinstance(one := reviewed[0], Rejected):
-                return one
-            outcome = await unarchive.submit(node, self._permitted(principal, one, command), left_s)
-            if isinstance(outcome, Done) and type(one) is not type(op):
+            if isinstance(first := reviewed[0], Rejected):
+                return first
+            outcome = await unarchive.submit(node, self._permitted(principal, first, command), left_s)
+            if isinstance(outcome, Done) and type(first) is not type(op):
                 message = f"{op.work_id} is COMPLETED, because the leader has computed this step"
                 return Rejected("already_final", message, members={"state": "COMPLETED"})
-            if isinstance(outcome, Rejected) and isinstance(op, Fail) and type(one) is not Fail:
+            if isinstance(outcome, Rejected) and isinstance(op, Fail) and type(first) is not Fail:
                 if not Problem(outcome.code, outcome.detail).kind.retryable:
                     # The leader's own step was refused. A worker would drop its report, and leave the lease to run out.
                     failure = replace(op, error=f"the cluster refused the step: {outcome.detail}", retryable=True)

@@ -79,17 +79,17 @@ def _room_for_join_token(tables: ClusterTables, new: TokenRecord, at: EntryConte
 
 @decides(ops.RevokeToken)
 def revoke(tables: ClusterTables, op: ops.RevokeToken, at: EntryContext) -> Decision | Rejected:
-    known = tables.tokens.get(op.token_id)
-    if op.with_workers and known is not None and known.role != JOIN:
-        message = f"is only for join tokens, and {op.token_id} has the role {known.role}"
+    token = tables.tokens.get(op.token_id)
+    if op.with_workers and token is not None and token.role != JOIN:
+        message = f"is only for join tokens, and {op.token_id} has the role {token.role}"
         return Rejected("invalid_field", f"workers {message}", (("/workers", message),))
     # Workers outlive their join token, so they can be revoked after it.
     everyone = tables.tokens.values() if op.with_workers else ()
     workers = [one for one in everyone if one.join_id == op.token_id and not one.is_revoked]
-    named = [] if known is None or known.is_revoked else [known]
+    named = [] if token is None or token.is_revoked else [token]
     if not named and not workers:
         return Rejected("not_found", f"there is no token {op.token_id}; it may have been revoked before")
-    if known is not None and kind_of(known) == "api":
+    if token is not None and kind_of(token) == "api":
         records: dict[RecordId, TokenRecord | None] = {("token", op.token_id): None}
     else:
         records = enrolment.revocation(tables, [*named, *workers], at)

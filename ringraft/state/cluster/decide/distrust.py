@@ -33,19 +33,19 @@ STARTS_ONCE_SINCE = 14
 @decides(ops.DistrustNode)
 def distrust(tables: ClusterTables, op: ops.DistrustNode, at: EntryContext) -> Decision | Rejected:
     name = op.node_id.lower()
-    known = tables.distrusts.get(name)
+    ban = tables.distrusts.get(name)
     if not name or op.since_wall_ms < 0:
         return Rejected("invalid_field", "a ban needs a node id, and a time from 1970 on")
-    if known is None and len(tables.distrusts) >= DISTRUSTS_MAX:
+    if ban is None and len(tables.distrusts) >= DISTRUSTS_MAX:
         return Rejected("conflict", f"{DISTRUSTS_MAX} nodes are banned, which is the limit: unban one first")
-    node_id = known.node_id if known else original_id(tables, name) or op.node_id
-    record = known or DistrustRecord(node_id, 0, at.wall_ms, op.by)
+    node_id = ban.node_id if ban else original_id(tables, name) or op.node_id
+    record = ban or DistrustRecord(node_id, 0, at.wall_ms, op.by)
     record = replace(
         record, since_wall_ms=min(op.since_wall_ms, at.wall_ms), why=op.why[:BAN_REASON_CHARS_MAX] or record.why
     )
     records: dict[RecordId, Any] = {("distrust", name): record}
     events: list[PendingEvent] = []
-    if record != known:
+    if record != ban:
         events.append(("NODE_DISTRUSTED", {"node_id": node_id, "by": op.by, "why": record.why}))
     if name in tables.nodes and name not in tables.drained and len(tables.drained) < DRAINED_MAX:
         records["drained", name] = DrainedRecord(node_id, at.wall_ms, DRAINED_BY)
@@ -91,13 +91,13 @@ def follow_ups_of(tables: ClusterTables, name: str, since_wall_ms: int) -> list[
 @decides(ops.TrustNode)
 def trust(tables: ClusterTables, op: ops.TrustNode, at: EntryContext) -> Decision | Rejected:
     name = op.node_id.lower()
-    known = tables.distrusts.get(name)
-    node_id = known.node_id if known else original_id(tables, name) or tables.outlier_id(name)
+    ban = tables.distrusts.get(name)
+    node_id = ban.node_id if ban else original_id(tables, name) or tables.outlier_id(name)
     if node_id is None:
         return Rejected("not_found", f"no node {op.node_id} is known or banned; see ringraft node list")
     records: dict[RecordId, Any] = {**tables.after_trust(node_id, at)}
     events: list[PendingEvent] = []
-    if known is not None:
+    if ban is not None:
         records["distrust", name] = None
         events.append(("NODE_TRUSTED", {"node_id": node_id, "by": op.by}))
         drained = tables.drained.get(name)

@@ -19,16 +19,16 @@ DRAINED_MAX = 4096
 
 @decides(ops.DrainNode)
 def drain(tables: ClusterTables, op: ops.DrainNode, at: EntryContext) -> Decision | Rejected:
-    known = original_id(tables, op.node_id)
-    if known is None:
+    node_id = original_id(tables, op.node_id)
+    if node_id is None:
         return Rejected("not_found", f"no node {op.node_id} is known; see ringraft node list")
-    answer, name = Done({"status": "drained", "node_id": known}), known.lower()
+    answer, name = Done({"status": "drained", "node_id": node_id}), node_id.lower()
     if name in tables.drained:
         return Decision(answer, key_lifetime=key_lifetime(tables, at))
     if len(tables.drained) >= DRAINED_MAX:
         return Rejected("conflict", f"{DRAINED_MAX} nodes are drained, which is the limit: undrain one first")
-    record = DrainedRecord(known, at.wall_ms, op.by)
-    events = (("NODE_DRAINED", {"node_id": known, "by": op.by}),)
+    record = DrainedRecord(node_id, at.wall_ms, op.by)
+    events = (("NODE_DRAINED", {"node_id": node_id, "by": op.by}),)
     return Decision(answer, events=events, records={("drained", name): record}, key_lifetime=key_lifetime(tables, at))
 
 
@@ -36,17 +36,17 @@ def drain(tables: ClusterTables, op: ops.DrainNode, at: EntryContext) -> Decisio
 def undrain(tables: ClusterTables, op: ops.UndrainNode, at: EntryContext) -> Decision | Rejected:
     name = op.node_id.lower()
     drained = tables.drained.get(name)
-    known = original_id(tables, op.node_id) if drained is None else drained.node_id
-    if known is None:
+    node_id = original_id(tables, op.node_id) if drained is None else drained.node_id
+    if node_id is None:
         return Rejected("not_found", f"no node {op.node_id} is known; see ringraft node list")
-    if (why := tables.why_stays_drained(known)) is not None:
+    if (why := tables.why_stays_drained(node_id)) is not None:
         return Rejected("conflict", why)
     effects = Effects(tables, at)
     effects.clear(keys_of(tables, name))
     if drained is not None:
         effects.records["drained", name] = None
-        effects.events.append(("NODE_UNDRAINED", {"node_id": known}))
-    answer = Done({"status": "undrained", "node_id": known})
+        effects.events.append(("NODE_UNDRAINED", {"node_id": node_id}))
+    answer = Done({"status": "undrained", "node_id": node_id})
     return Decision(answer, events=effects.events, records=effects.records, key_lifetime=key_lifetime(tables, at))
 
 

@@ -108,11 +108,11 @@ class NewItems:
         requested: Sequence[NewItem],
         pointers: Sequence[str],
         then: NewItem | None = None,
-        found: Sequence[Fault] = (),
+        earlier: Sequence[Fault] = (),
     ) -> Rejected | None:
         """Validate and prepare the ``requested`` items and ``then``, which depends on all of them.
 
-        ``pointers`` are their JSON pointers in the request. A rejection lists the errors ``found`` in the rest of the
+        ``pointers`` are their JSON pointers in the request. A rejection lists the ``earlier`` errors in the rest of the
         request, then those of every item in request order. Capacity is checked only if there are no such errors.
         """
         asked = list(zip(requested, pointers, strict=True))
@@ -146,7 +146,7 @@ class NewItems:
             self.answers.append({"status": "added", "work_id": item.spec.work_id})
         if needs_others:
             self._check_dependencies(fresh, [pointer for _, pointer in asked], faults)
-        in_order = [*found, *chain.from_iterable(faults)]
+        in_order = [*earlier, *chain.from_iterable(faults)]
         if in_order:
             return refusal(in_order)
         if not fresh:

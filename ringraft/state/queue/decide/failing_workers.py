@@ -81,17 +81,17 @@ class Effects:
 
     def _count(self, item: Item, name: str, error: str, *, has_others: bool) -> None:
         tables, at, spec = self._tables, self._at, item.spec
-        known = tables.worker_faults.get((name, spec.shape.work_type))
-        if known is None:
+        before = tables.worker_faults.get((name, spec.shape.work_type))
+        if before is None:
             if len(tables.worker_faults) >= WORKER_FAULTS_MAX:
                 return
-            known = WorkerFaultRecord(tables.nodes[name].node_id, spec.shape.work_type, at.index, at.log_ms)
-        listed = [one for one in known.items if one[0] != spec.id]
+            before = WorkerFaultRecord(tables.nodes[name].node_id, spec.shape.work_type, at.index, at.log_ms)
+        listed = [one for one in before.items if one[0] != spec.id]
         items = (*listed, (spec.id, spec.campaign.name if spec.campaign else ""))[-ITEMS_MAX:]
         excerpt = " ".join(error.split())[:ERROR_CHARS_MAX]
-        record = replace(known, items=items, failures=known.failures + 1, error=excerpt, last_log_ms=at.log_ms)
+        record = replace(before, items=items, failures=before.failures + 1, error=excerpt, last_log_ms=at.log_ms)
         if tables.version >= REVISIONS_SINCE:
-            revisions = dict(known.revisions) | {spec.id: _revision(tables, item)}
+            revisions = dict(before.revisions) | {spec.id: _revision(tables, item)}
             record = replace(record, revisions=tuple((one, revisions[one]) for one, _ in items if revisions.get(one)))
         if tables.version >= SETUPS_SINCE and _failed_in_setup(item):
             if record.setup_log_ms is not None and at.log_ms - record.setup_log_ms < ONE_SETUP_MS:

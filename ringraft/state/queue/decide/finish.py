@@ -166,16 +166,16 @@ def payload_faults(op: ops.Complete, limits: Limits) -> list[Fault]:
     ]
 
 
-def plan_follow_ups(tables: QueueTables, op: ops.Complete, planned: NewItems, found: list[Fault]) -> Rejected | None:
+def plan_follow_ups(tables: QueueTables, op: ops.Complete, planned: NewItems, faults: list[Fault]) -> Rejected | None:
     """Prepare the items in ``spawn`` and ``then``. ``then`` also depends on all spawned items.
 
-    ``found`` are the errors in the rest of the request.
+    ``faults`` are the errors in the rest of the request.
     """
     limit = tables.limits.batch_items_max
     if len(op.spawn) > limit:
         message = f"spawn has {len(op.spawn)} items; at most {limit} (batch_items_max)"
-        return refusal([*found, ("invalid_field", "/spawn", message)])
-    return planned.plan(op.spawn, [f"/spawn/{number}" for number in range(len(op.spawn))], op.then, found)
+        return refusal([*faults, ("invalid_field", "/spawn", message)])
+    return planned.plan(op.spawn, [f"/spawn/{number}" for number in range(len(op.spawn))], op.then, faults)
 
 
 @decides(ops.Fail)

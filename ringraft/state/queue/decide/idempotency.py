@@ -10,16 +10,16 @@ from ringraft.state.queue.records import KeyRecord
 from ringraft.state.queue.tables import QueueTables
 
 
-def replay(tables: QueueTables, known: KeyRecord, key: Key, at: EntryContext) -> Outcome:
+def replay(tables: QueueTables, record: KeyRecord, key: Key, at: EntryContext) -> Outcome:
     """The outcome for a repeated command. A claim or lock request returns only the grants that are still held."""
-    if known.body != key.body:
+    if record.body != key.body:
         message = f"the idempotency key {key.key} was used for another request: use a new one"
         return Rejected("idempotency_mismatch", message)
-    if known.lock is not None:
-        return lock.replay(tables, *known.lock, at)
-    if not known.leases:
-        return Done(unpack(known.answer, "the stored outcome"))
-    held = [(name, token) for name, token in known.leases if time.is_leased_as(tables, name, token)]
+    if record.lock is not None:
+        return lock.replay(tables, *record.lock, at)
+    if not record.leases:
+        return Done(unpack(record.answer, "the stored outcome"))
+    held = [(name, token) for name, token in record.leases if time.is_leased_as(tables, name, token)]
     claimed = [tables.items[name].spec.work_id for name, _ in held]
     return Done({"claimed": claimed, "tokens": [token for _, token in held], "reasons": {}})
 

@@ -37,17 +37,17 @@ def after_failure(
     if tables.is_excused(item):
         return {}, []
     key = new.work_type, new.class_key
-    known = tables.faults.get(key)
-    if known is None:
+    before = tables.faults.get(key)
+    if before is None:
         if len(tables.faults) >= FAULTS_MAX:
             return {}, []
-        known = FaultRecord(*key, 0, (), "")
-    elif known.since_wall_ms is not None:
+        before = FaultRecord(*key, 0, (), "")
+    elif before.since_wall_ms is not None:
         return {}, []
-    node_id, nodes = grant.node_id.lower(), known.nodes
+    node_id, nodes = grant.node_id.lower(), before.nodes
     if node_id not in nodes and len(nodes) < limits.quarantine_nodes:
         nodes = (*nodes, node_id)
-    failures = known.failures + 1
+    failures = before.failures + 1
     is_over = failures >= limits.quarantine_failures and len(nodes) >= limits.quarantine_nodes
     is_over = is_over and not (tables.version >= RETRIES_SINCE and _runs_elsewhere(tables, item))
     excerpt = error[:ERROR_CHARS_MAX]

@@ -75,14 +75,14 @@ def given_back(item: Item, is_broken: Callable[[str], bool]) -> Item:
 
 def avoiding(tables: QueueTables, item: Item, at: EntryContext) -> Item:
     """Keep an item from the workers that failed it and from its ``avoided_nodes``, if enough others can run it."""
-    known = item.spec.retries or Retries()
+    before = item.spec.retries or Retries()
     # Avoided workers make new shapes, which must leave room for those of new items.
     if not item.is_final and 2 * len(tables.indexes.shapes) < tables.limits.shapes_max:
-        nodes = tuple(sorted({node_id for node_id, _, _ in known.failures}.union(item.spec.new.avoided_nodes)))
-        timed = replace(known, avoided=nodes, since_log_ms=at.log_ms, check_log_ms=at.log_ms + CHECK_MS, idle_checks=0)
+        nodes = tuple(sorted({node_id for node_id, _, _ in before.failures}.union(item.spec.new.avoided_nodes)))
+        timed = replace(before, avoided=nodes, since_log_ms=at.log_ms, check_log_ms=at.log_ms + CHECK_MS, idle_checks=0)
         if _has_workers(tables, kept := with_retries(item, timed)):
             return kept
-    return with_retries(item, replace(known, avoided=()))
+    return with_retries(item, replace(before, avoided=()))
 
 
 def _has_workers(tables: QueueTables, item: Item) -> bool:
@@ -100,14 +100,14 @@ def is_kept_apart(item: Item) -> bool:
 
 def checked(tables: QueueTables, item: Item, at: EntryContext) -> Item:
     """Fire the timer of a ready item that avoids workers."""
-    known = item.spec.retries
-    assert known is not None
+    retries = item.spec.retries
+    assert retries is not None
     leases = tables.indexes.leases
     held = (work_id for name in able_workers(tables, item.spec.shape) for work_id in leases.get(name, ()))
     is_busy = any((tables.items[work_id].due_log_ms() or 0) > at.log_ms for work_id in held)
-    idle_checks = 0 if is_busy else known.idle_checks + 1
+    idle_checks = 0 if is_busy else retries.idle_checks + 1
     wait_ms_max = PLANNED_WAIT_MS_MAX if tables.version >= MATCHES_APART_SINCE and is_kept_apart(item) else WAIT_MS_MAX
-    is_overdue = at.log_ms - known.since_log_ms >= wait_ms_max and item.attempt + 1 < item.spec.new.max_attempts
+    is_overdue = at.log_ms - retries.since_log_ms >= wait_ms_max and item.attempt + 1 < item.spec.new.max_attempts
     if is_overdue or idle_checks >= IDLE_CHECKS_MAX or not _has_workers(tables, item):
-        return with_retries(item, replace(known, avoided=()))
-    return with_retries(item, replace(known, check_log_ms=at.log_ms + CHECK_MS, idle_checks=idle_checks))
+        return with_retries(item, replace(retries, avoided=()))
+    return with_retries(item, replace(retries, check_log_ms=at.log_ms + CHECK_MS, idle_checks=idle_checks))

@@ -27,13 +27,13 @@ def unarchive(tables: QueueTables, op: ops.Unarchive, at: EntryContext) -> Decis
         # An item may have been retried, completed and retired since, and must not come back as FAILED.
         return Rejected("conflict", "the archive was read too long ago: send the request again")
     try:
-        found = [unpack_one(body) for body in op.bodies]
+        archived = [unpack_one(body) for body in op.bodies]
     except CodecError as error:
         return Rejected("invalid_field", str(error))
     items: dict[str, Item | None] = {}
     seqs: set[int] = set()
     added = 0
-    for item in found:
+    for item in archived:
         if item.end is None or item.spec.id in tables.items or item.spec.id in items:
             continue
         end = item.end._replace(retire_log_ms=at.log_ms + max(STAY_MS_MIN, limits.retention_ms))

@@ -42,38 +42,38 @@ FULL = Rejected("queue_full", f"there are {DATASETS_MAX} datasets, which is the 
 def fork(tables: TrainingTables, op: ops.Fork, at: EntryContext) -> Decision | Rejected:
     if _is_repeat(tables, op):
         return Decision(Done({"status": "exists"}))
-    found = generations.to_go_on_from(tables, op.parent, op.generation)
-    if isinstance(found, Rejected):
-        return found
+    origin = generations.to_go_on_from(tables, op.parent, op.generation)
+    if isinstance(origin, Rejected):
+        return origin
     if fault := _fork_fault(tables, op) or (op.games_from and _source_fault(tables, op.key, op.games_from)):
         return fault
     ledger = Ledger.of(tables, op.key)
-    records = _linked(tables, op.key, op.games_from, at) if op.games_from else _games_until(tables, op.key, found, at)
+    records = _linked(tables, op.key, op.games_from, at) if op.games_from else _games_until(tables, op.key, origin, at)
     if ledger is None or isinstance(records, Rejected):
         return records if isinstance(records, Rejected) else FULL
-    promotion = promote_in(tables, op.key, found.model, "", at)
+    promotion = promote_in(tables, op.key, origin.model, "", at)
     if isinstance(promotion, Rejected):
         return promotion
     dataset: DatasetRecord = records["dataset", op.key]
-    if found.state:
-        records["dataset", op.key] = with_state(dataset, found.state, found.state_bytes, found.work_id, at)
-    span = span_of(found)
+    if origin.state:
+        records["dataset", op.key] = with_state(dataset, origin.state, origin.state_bytes, origin.work_id, at)
+    span = span_of(origin)
     has_window = span is not None and dataset.totals == span.end
     ledger.add(
         replace(
-            found,
+            origin,
             key=op.key,
             wall_ms=at.wall_ms,
-            parent=found.number,
+            parent=origin.number,
             parent_key=op.parent,
-            parent_model=found.model,
+            parent_model=origin.model,
             span=span._replace(born=dataset.born) if span and has_window else None,
-            left_out=found.left_out if has_window else None,
+            left_out=origin.left_out if has_window else None,
             position=dataset.totals.items,
         )
     )
     ledger.ancestry = replace(ledger.ancestry, forked_from=(op.parent, op.generation))
-    records |= {**with_models(tables, op.key, (found.model,), (), at), **promotion.records, **ledger.records()}
+    records |= {**with_models(tables, op.key, (origin.model,), (), at), **promotion.records, **ledger.records()}
     event = ("MODEL_FORKED", {"config": op.key, "parent": op.parent, "generation": op.generation})
     return Decision(Done({"status": "forked"}), events=(event,), records=records)
 
@@ -113,32 +113,32 @@ def _user_of(tables: TrainingTables, key: str, loop_id: str) -> str | None:
     return min((*loops, *(one.campaign_id for one in campaigns if key_of(one.order) == key)), default=None)
 
 
-def _games_until(tables: TrainingTables, key: str, found: GenerationRecord, at: EntryContext) -> Records | Rejected:
+def _games_until(tables: TrainingTables, key: str, origin: GenerationRecord, at: EntryContext) -> Records | Rejected:
     """A new dataset with the games up to the end of a generation's window.
 
     It lists none if they are gone, or were played in another variant.
     """
     if key not in tables.datasets and len(tables.datasets) >= DATASETS_MAX:
         return FULL
-    source, own = games_of(tables, found.key), DatasetRecord(key, at.index)
-    size = (tables.datasets.get(found.key) or source).window
-    is_other_variant = not _is_same_variant(key, found.key)
-    if is_other_variant and not found.state:
+    source, own = games_of(tables, origin.key), DatasetRecord(key, at.index)
+    size = (tables.datasets.get(origin.key) or source).window
+    is_other_variant = not _is_same_variant(key, origin.key)
+    if is_other_variant and not origin.state:
         return {("dataset", key): own}
-    last = next(datasets.pages_of(tables, source, found.position - 1, found.position), None)
-    is_listed = last is not None and found.position <= source.totals.items and not is_other_variant
-    span = span_of(found)
+    last = next(datasets.pages_of(tables, source, origin.position - 1, origin.position), None)
+    is_listed = last is not None and origin.position <= source.totals.items and not is_other_variant
+    span = span_of(origin)
     if not is_listed or (span is not None and span.born != source.born):
-        if span is None or not found.position:
+        if span is None or not origin.position:
             return {("dataset", key): own}
         # Trainers pace themselves by the totals, so those go on.
         page = GamesPageRecord(key, 0, span.end, b"")
         if tables.version >= NEW_GAMES_SINCE:
             own = replace(own, window=size)  # Without one, those games would count as new to this run.
         return {("dataset", key): replace(own, totals=page.before, end_page=1), ("games_page", (key, 0)): page}
-    inherited = min(found.position, source.inherited) if source.key == found.key else found.position
-    rules = rules_for_copy(tables, source.key, found.number if source.key == found.key else None)
-    return _copied(tables, source, replace(own, window=size, inherited=inherited), found.position, rules)
+    inherited = min(origin.position, source.inherited) if source.key == origin.key else origin.position
+    rules = rules_for_copy(tables, source.key, origin.number if source.key == origin.key else None)
+    return _copied(tables, source, replace(own, window=size, inherited=inherited), origin.position, rules)
 
 
 def _copied(

@@ -85,18 +85,18 @@ def create(
     created_seq = at.index * SEQS_PER_ENTRY + at.added
     campaign_id = op.campaign_id if op.campaign_id is not None else f"k{at.index:x}-{at.added:x}"
     name = campaign_id.lower()
-    known = tables.campaigns.get(name)
+    existing = tables.campaigns.get(name)
     # A failed loop creates its campaigns again when it is resumed.
-    if known is not None and not (known.has_ended and op.order.loop):
-        if known.order == op.order and not known.has_ended:
-            return Decision(Done({"status": "exists", "campaign_id": known.campaign_id}))
+    if existing is not None and not (existing.has_ended and op.order.loop):
+        if existing.order == op.order and not existing.has_ended:
+            return Decision(Done({"status": "exists", "campaign_id": existing.campaign_id}))
         return Rejected("conflict", f"a different campaign is already named {campaign_id}: choose another name")
     limit, dropped = tables.limits.campaigns_max, None
     others = {key: one for (kind, key), one in beside.records.items() if kind == "campaign"} if beside else {}
     count = len(tables.campaigns) + sum(
         -1 if one is None else key not in tables.campaigns for key, one in others.items()
     )
-    if count >= limit and known is None:
+    if count >= limit and existing is None:
         dropped = _oldest_ended(tables, others)
         if dropped is None:
             return full("campaigns_max", limit, "campaigns that have not ended")
@@ -204,18 +204,18 @@ def resume(tables: TrainingTables, op: ops.ResumeCampaign, at: EntryContext) -> 
 def _set_state(
     tables: TrainingTables, campaign_id: str, at: EntryContext, state: str, status: str, why: str
 ) -> Decision | Rejected:
-    found = _open_campaign(tables, campaign_id)
-    if isinstance(found, Rejected):
-        return found
-    answer = Done({"status": status, "campaign_id": found.campaign_id})
-    if found.state == state:
+    campaign = _open_campaign(tables, campaign_id)
+    if isinstance(campaign, Rejected):
+        return campaign
+    answer = Done({"status": status, "campaign_id": campaign.campaign_id})
+    if campaign.state == state:
         return Decision(answer, key_lifetime=key_lifetime(tables, at))
     name = campaign_id.lower()
     return Decision(
         answer,
-        events=[(f"CAMPAIGN_{status.upper()}", {"campaign_id": found.campaign_id})],
+        events=[(f"CAMPAIGN_{status.upper()}", {"campaign_id": campaign.campaign_id})],
         records={
-            ("campaign", name): replace(found, state=state, why=why, changed_wall_ms=at.wall_ms),
+            ("campaign", name): replace(campaign, state=state, why=why, changed_wall_ms=at.wall_ms),
             # Reset the count of consecutive failures, or the campaign would pause again at once.
             ("tally", name): replace(tables.tallies[name], failures=0),
         },
@@ -225,18 +225,18 @@ def _set_state(
 
 @decides(ops.SetTarget)
 def set_target(tables: TrainingTables, op: ops.SetTarget, at: EntryContext) -> Decision | Rejected:
-    found = _open_campaign(tables, op.campaign_id)
-    if isinstance(found, Rejected):
-        return found
+    campaign = _open_campaign(tables, op.campaign_id)
+    if isinstance(campaign, Rejected):
+        return campaign
     if op.target is not None and not 1 <= op.target <= UNITS_MAX:
         message = f"the target must be from 1 to {UNITS_MAX} or null, not {op.target}"
         return Rejected("invalid_field", message, (("/target", message),))
     name = op.campaign_id.lower()
-    changed = replace(found, target=op.target, changed_wall_ms=at.wall_ms)
+    changed = replace(campaign, target=op.target, changed_wall_ms=at.wall_ms)
     changed, events = _settled(changed, tables.tallies[name], at)
-    emitted: PendingEvent = ("CAMPAIGN_TARGET_CHANGED", {"campaign_id": found.campaign_id, "target": op.target})
+    emitted: PendingEvent = ("CAMPAIGN_TARGET_CHANGED", {"campaign_id": campaign.campaign_id, "target": op.target})
     return Decision(
-        Done({"status": "set", "campaign_id": found.campaign_id}),
+        Done({"status": "set", "campaign_id": campaign.campaign_id}),
         events=[emitted, *events],
         records={("campaign", name): changed},
         key_lifetime=key_lifetime(tables, at),
@@ -245,25 +245,25 @@ def set_target(tables: TrainingTables, op: ops.SetTarget, at: EntryContext) -> D
 
 @decides(ops.EndCampaign)
 def end(tables: TrainingTables, op: ops.EndCampaign, at: EntryContext) -> Decision | Rejected:
-    found = _open_campaign(tables, op.campaign_id)
-    if isinstance(found, Rejected):
-        return found
-    if op.born is not None and op.born != found.born:
+    campaign = _open_campaign(tables, op.campaign_id)
+    if isinstance(campaign, Rejected):
+        return campaign
+    if op.born is not None and op.born != campaign.born:
         return Rejected("conflict", f"{op.campaign_id} was replaced by a newer campaign of the same name")
     name = op.campaign_id.lower()
     state = CANCELLED if op.born is None else DONE
-    ended = replace(found, state=state, why=op.why, changed_wall_ms=at.wall_ms)
+    ended = replace(campaign, state=state, why=op.why, changed_wall_ms=at.wall_ms)
     items: dict[str, Item | None] = {}
-    events: list[PendingEvent] = [(f"CAMPAIGN_{state}", {"campaign_id": found.campaign_id, "why": op.why})]
-    why = f"its campaign {found.campaign_id} has ended"
+    events: list[PendingEvent] = [(f"CAMPAIGN_{state}", {"campaign_id": campaign.campaign_id, "why": op.why})]
+    why = f"its campaign {campaign.campaign_id} has ended"
     live = [tables.items[work_id] for work_id in tables.indexes.campaign_items.get(name, ())]
     # Sort by age, because the index's order differs after a restore.
     for item in sorted(live, key=lambda one: one.spec.seq):
-        if item.spec.campaign is not None and item.spec.campaign.born == found.born:
+        if item.spec.campaign is not None and item.spec.campaign.born == campaign.born:
             items[item.spec.id], event = cancelled(item, at, tables.limits, why)
             events.append(event)
     return Decision(
-        Done({"status": state.lower(), "campaign_id": found.campaign_id, "count": len(items)}),
+        Done({"status": state.lower(), "campaign_id": campaign.campaign_id, "count": len(items)}),
         items,
         events,
         records={("campaign", name): ended},
@@ -272,16 +272,16 @@ def end(tables: TrainingTables, op: ops.EndCampaign, at: EntryContext) -> Decisi
 
 
 def _open_campaign(tables: TrainingTables, campaign_id: str) -> CampaignRecord | Rejected:
-    found = tables.campaigns.get(campaign_id.lower())
-    if found is None:
+    campaign = tables.campaigns.get(campaign_id.lower())
+    if campaign is None:
         return Rejected("not_found", f"there is no campaign {campaign_id}")
-    if found.has_ended:
-        members = {"state": found.state}
-        return Rejected("already_final", f"{found.campaign_id} is {found.state} already", members=members)
-    if found.order.loop:
-        message = f"{found.campaign_id} is a part of {found.order.loop}: use 'ringraft loop' to change that loop"
+    if campaign.has_ended:
+        members = {"state": campaign.state}
+        return Rejected("already_final", f"{campaign.campaign_id} is {campaign.state} already", members=members)
+    if campaign.order.loop:
+        message = f"{campaign.campaign_id} is a part of {campaign.order.loop}: use 'ringraft loop' to change that loop"
         return Rejected("conflict", message)
-    return found
+    return campaign
 
 
 def _settled(

@@ -51,13 +51,13 @@ def differences(tables: TrainingTables, loop: LoopRecord, new: Mapping[str, Any]
 
 
 def with_settings(
-    tables: TrainingTables, loop: LoopRecord, found: Sequence[Difference], by: str, at: EntryContext
+    tables: TrainingTables, loop: LoopRecord, diffs: Sequence[Difference], by: str, at: EntryContext
 ) -> Records:
     """Record a ``loop set``."""
-    if not found:
+    if not diffs:
         return {}
-    records = _recorded(tables, [loop.key], RunChange(at.wall_ms, by, loop.loop_id, msgpack.packb(found)))
-    return records | audit.with_loop_set(tables, by, f"{loop.loop_id}: {stored_text(found)}", at)
+    records = _recorded(tables, [loop.key], RunChange(at.wall_ms, by, loop.loop_id, msgpack.packb(diffs)))
+    return records | audit.with_loop_set(tables, by, f"{loop.loop_id}: {stored_text(diffs)}", at)
 
 
 def with_new_loop(tables: TrainingTables, loop: LoopRecord, at: EntryContext) -> Records:
@@ -79,14 +79,14 @@ def newest_loop(tables: TrainingTables, key: str) -> LoopRecord | None:
 
 def with_version(tables: TrainingTables, name: str, version: int, by: str, at: EntryContext) -> Records:
     """Record a game's other code for its runs that have a loop or a campaign."""
-    known = tables.games.get(name)
-    if tables.version < CHANGES_SINCE or known is None:
+    game = tables.games.get(name)
+    if tables.version < CHANGES_SINCE or game is None:
         return {}
     keys = {loop.key for loop in tables.loops.values() if registered_name(tables, loop.class_key) == name}
     for campaign in tables.campaigns.values():
         if campaign.order.work_type == TRAINING and registered_name(tables, campaign.order.class_key) == name:
             keys.add(key_of(campaign.order))
-    change = RunChange(at.wall_ms, by, "", msgpack.packb([]), (known.version, version))
+    change = RunChange(at.wall_ms, by, "", msgpack.packb([]), (game.version, version))
     return _recorded(tables, sorted(keys)[:RUNS_MAX], change)
 
 

@@ -44,13 +44,13 @@ MODEL_PREFIX_BYTES = 8
 
 def metered(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> Sequence[list[Change]]:
     """The changes of the items that are charged, if any. A match between experiments is the cost of neither."""
-    found = []
+    counted = []
     for change in changes if tables.version >= COSTS_SINCE else ():
         spec, grant = change[1].spec, change[1].grant
         if grant is not None and spec.new.class_key and spec.new.work_type in METERED_TYPES:
             if not spec.id.startswith(MATCH_PREFIX):
-                found.append(change)
-    return (found,) if found else ()
+                counted.append(change)
+    return (counted,) if counted else ()
 
 
 def follow(tables: TrainingTables, changes: Sequence[Change], at: EntryContext) -> Decision:

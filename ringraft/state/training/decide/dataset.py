@@ -177,13 +177,13 @@ def _appended(tables: TrainingTables, dataset: DatasetRecord, items: Iterable[Pl
     key, totals, next_ms = dataset.key, dataset.totals, dataset.next_wall_ms
     first_page, end_page = dataset.first_page, dataset.end_page
     page, records = tables.game_pages.get((key, end_page - 1)), {}
-    for one in items:
-        if page is None or not takes(page, one):
+    for played in items:
+        if page is None or not takes(page, played):
             page, end_page = GamesPageRecord(key, end_page, totals, b""), end_page + 1
-        wall_ms = max(one.wall_ms, next_ms)
-        page = with_item(page, one._replace(wall_ms=wall_ms))
+        wall_ms = max(played.wall_ms, next_ms)
+        page = with_item(page, played._replace(wall_ms=wall_ms))
         records["games_page", (key, page.number)] = page
-        totals, next_ms = totals.plus(one), wall_ms + len(one.files)
+        totals, next_ms = totals.plus(played), wall_ms + len(played.files)
     changed: Records = dict(records)
     files_max = tables.limits.listed_files_max + UNSEALED_FILES_MAX
     while (second := tables.game_pages.get((key, first_page + 1))) is not None:

@@ -56,17 +56,17 @@ def _changed(
     return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))
 
 
-def _fault(tables: TrainingTables, one: Selection) -> str | None:
-    if is_by_position(one) and tables.version >= POSITIONS_SINCE:
-        return None if 0 <= one.first < (one.end or 0) else "has no positions"
-    if not (one.node or one.item or one.file or one.generations or one.version is not None):
+def _fault(tables: TrainingTables, rule: Selection) -> str | None:
+    if is_by_position(rule) and tables.version >= POSITIONS_SINCE:
+        return None if 0 <= rule.first < (rule.end or 0) else "has no positions"
+    if not (rule.node or rule.item or rule.file or rule.generations or rule.version is not None):
         return "names no worker, item, file, generation or version"
-    if any(len(name) > NAME_CHARS_MAX or name != name.lower() for name in (one.node, one.item)):
+    if any(len(name) > NAME_CHARS_MAX or name != name.lower() for name in (rule.node, rule.item)):
         return f"has an id that is not in lower case, or has more than {NAME_CHARS_MAX} characters"
-    if len(one.file) not in (0, SHA256_BYTES):
+    if len(rule.file) not in (0, SHA256_BYTES):
         return f"has a SHA-256 that is not of {SHA256_BYTES} bytes"
-    if one.generations is not None and not 0 <= one.generations[0] <= one.generations[1]:
-        return f"has the generations {one.generations[0]} to {one.generations[1]}, which are none"
+    if rule.generations is not None and not 0 <= rule.generations[0] <= rule.generations[1]:
+        return f"has the generations {rule.generations[0]} to {rule.generations[1]}, which are none"
     return None
 
 

@@ -155,20 +155,20 @@ def restore(tables: TrainingTables, op: ops.RestoreGame, at: EntryContext) -> De
 
 @decides(ops.RemoveGame)
 def remove(tables: TrainingTables, op: ops.RemoveGame, at: EntryContext) -> Decision | Rejected:
-    known = tables.games.get(op.name)
-    if known is None:
+    game = tables.games.get(op.name)
+    if game is None:
         return Rejected("not_found", f"no game {op.name} is registered")
     users = sorted(
         one.campaign_id
         for one in tables.campaigns.values()
-        if not one.has_ended and game_of(tables, one.order.work_type, one.order.class_key) is known
+        if not one.has_ended and game_of(tables, one.order.work_type, one.order.class_key) is game
     )
     if users:
         return Rejected("conflict", f"game {op.name} is in use; cancel its campaigns first: {', '.join(users[:5])}")
     users = sorted(
         one.schedule_id
         for one in tables.schedules.values()
-        if game_of(tables, one.order.item.work_type, one.order.item.class_key) is known
+        if game_of(tables, one.order.item.work_type, one.order.item.class_key) is game
     )
     if users:
         return Rejected("conflict", f"game {op.name} is in use; delete its schedules first: {', '.join(users[:5])}")

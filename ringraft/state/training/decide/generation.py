@@ -178,13 +178,13 @@ def with_trained(
 
 def _with_mixing(tables: TrainingTables, ancestry: AncestryRecord, item: Item, end: End) -> AncestryRecord:
     """Note a training that changed the state of another's run, or that found none although the run had models."""
-    head, known = generations.head(tables, ancestry.key), ancestry.mixing
+    head, mixing = generations.head(tables, ancestry.key), ancestry.mixing
     trainers = trainers_of(tables, ancestry.key)
     is_foreign = bool(trainers) and trainers[0] != trainer_of(tables, item)
     if not (is_foreign or generations.would_restart(tables, ancestry.key)):
         return ancestry
-    if known is not None and end.wall_ms - known.wall_ms < MIXING_SHOWN_MS:
-        head = known.after
+    if mixing is not None and end.wall_ms - mixing.wall_ms < MIXING_SHOWN_MS:
+        head = mixing.after
     return replace(ancestry, mixing=Mixing(item.spec.work_id, trainers[0] if is_foreign else "", head, end.wall_ms))
 
 

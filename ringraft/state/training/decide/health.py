@@ -113,13 +113,13 @@ def _note_unread_inputs(tables: TrainingTables, health: Health, item: Item, unre
     game = tables.games.get(item.spec.new.game[0])
     findings = {finding.subject: finding for finding in health.unread}
     for name, has_own_file in _inputs(tables, item).items():
-        known = findings.get(name)
-        if known is not None and known.game_version != _version_of(item):
-            if game is not None and known.game_version == game.version:
+        before = findings.get(name)
+        if before is not None and before.game_version != _version_of(item):
+            if game is not None and before.game_version == game.version:
                 continue  # Older code says nothing about the current code's fault.
-            known = None
+            before = None
         if name in unread:
-            findings[name] = _seen_again(known, name, item, wall_ms)
+            findings[name] = _seen_again(before, name, item, wall_ms)
         elif has_own_file:
             findings.pop(name, None)
     return replace(health, unread=tuple(findings[name] for name in sorted(findings)))

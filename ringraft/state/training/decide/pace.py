@@ -23,13 +23,13 @@ PACES_MAX = 16
 
 def completed(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> Sequence[list[Item]]:
     """The items of campaigns and loops that have just completed, as they were while they ran."""
-    found = [
+    items = [
         old._replace(grant=new.grant, end=new.end)
         for old, new in changes
         if new.state is COMPLETED and old is not None and old.end is None
         if new.spec.minted is not None or is_of_loop(new.spec)
     ]
-    return (found,) if found else ()
+    return (items,) if items else ()
 
 
 def follow(tables: TrainingTables, items: Sequence[Item], at: EntryContext) -> Decision:

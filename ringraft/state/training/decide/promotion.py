@@ -62,16 +62,16 @@ def with_games(tables: TrainingTables, item: Item, end: End) -> dict[RecordId, C
     class_key = item.spec.new.class_key
     if item.spec.new.work_type != GAMES or not class_key or tables.version < CONFIGS_SINCE:
         return {}
-    known = tables.configs.get(class_key)
-    record = known or ConfigRecord(class_key)
-    if known is None or end.wall_ms - (known.games_wall_ms or 0) >= GAMES_STEP_MS:
+    before = tables.configs.get(class_key)
+    record = before or ConfigRecord(class_key)
+    if before is None or end.wall_ms - (before.games_wall_ms or 0) >= GAMES_STEP_MS:
         record = replace(record, games_wall_ms=end.wall_ms)
     lists_files = GAMES_SINCE <= tables.version < DATASETS_SINCE
     files = game_files(unpacked(end.result), unpacked(end.artifacts)) if lists_files else []
     if files:
         window = min(FILES_MAX, max(tables.limits.training_window, len(files)))
         record = replace(record, files=tuple(dict.fromkeys((*record.files, *files)))[-window:])
-    return {} if record is known else _with(tables, record)
+    return {} if record is before else _with(tables, record)
 
 
 def _with(tables: TrainingTables, record: ConfigRecord) -> dict[RecordId, ConfigRecord | None]:
@@ -111,27 +111,27 @@ def promote_in(
     tables: TrainingTables, class_key: str, model: bytes, work_id: str, at: EntryContext
 ) -> Decision | Rejected:
     """Make ``model`` the best one of a variant or an experiment."""
-    known = tables.configs.get(class_key) or ConfigRecord(class_key)
+    before = tables.configs.get(class_key) or ConfigRecord(class_key)
     answer = Done({"status": "promoted", "config": class_key})
-    if known.model == model:
+    if before.model == model:
         return Decision(answer)
     record = replace(
-        known, model=model, promoted_by=work_id, promoted_wall_ms=at.wall_ms, promotions=known.promotions + 1
+        before, model=model, promoted_by=work_id, promoted_wall_ms=at.wall_ms, promotions=before.promotions + 1
     )
-    if known.model and tables.version >= RATING_GAMES_SINCE:
+    if before.model and tables.version >= RATING_GAMES_SINCE:
         # Clearing the best model starts a new line, whose models may not be able to play the earlier ones.
-        record = replace(record, earlier=with_replaced(known.earlier, known.model) if model else ())
+        record = replace(record, earlier=with_replaced(before.earlier, before.model) if model else ())
     if tables.version >= FORMER_SINCE:
-        former = (one for one in (*known.former, known.model) if one and one != model)
+        former = (one for one in (*before.former, before.model) if one and one != model)
         record = replace(record, former=tuple(former)[-FORMER_MAX:])
     if tables.version >= ORIGINS_SINCE:
-        record = replace(record, replaced=(*known.replaced, (at.wall_ms, known.model))[-REPLACED_MAX:])
+        record = replace(record, replaced=(*before.replaced, (at.wall_ms, before.model))[-REPLACED_MAX:])
     records: dict[RecordId, Any] = dict(_with(tables, record))
     if not records:
         return Rejected("queue_full", f"{CONFIGS_MAX} configs already have a model, which is the limit")
-    if bool(known.model) != bool(model):
+    if bool(before.model) != bool(model):
         records |= _without_speeds(tables, RunKey.of(class_key).variant)
-    names: dict[str, Any] = {"model": model.hex() or None, "over": known.model.hex() or None}
+    names: dict[str, Any] = {"model": model.hex() or None, "over": before.model.hex() or None}
     if tables.version >= PROMOTED_GENERATION_SINCE and (number := generations.number_of(tables, class_key, model)):
         names["generation"] = number
     events: tuple[PendingEvent, ...] = (("MODEL_PROMOTED", {"config": class_key, **names, "work_id": work_id or None}),)
