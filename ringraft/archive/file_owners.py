@@ -10,6 +10,7 @@ from typing import Any, Final
 from ringraft.archive.row import ArchiveRow, item_of
 from ringraft.archive.store import backfill
 from ringraft.games.builds import sources_of
+from ringraft.payloads.job import JobConfig
 from ringraft.state.model import COMPLETED, RUN_TYPE
 from ringraft.state.payloads import hashes_of, sha256_of, unpacked, unpacked_map
 from ringraft.state.records import Item
@@ -74,8 +75,8 @@ def private_files_of(item: Item) -> set[bytes]:
 
 def job_inputs(packed_config: bytes) -> Iterator[bytes]:
     """Yield a job's directory and its inputs."""
-    config = unpacked_map(packed_config)
-    return hashes_of([config.get("bundle"), config.get("inputs")])
+    job = JobConfig.of(unpacked_map(packed_config))
+    return hashes_of([job.bundle, job.inputs])
 
 
 def progress_files(progress: bytes | None) -> set[bytes]:

@@ -358,7 +358,7 @@ async def submit(client: Client, submission: Submission, fields: dict[str, Any],
     report = progress or (lambda step, done, total: None)
     name = fields.get("work_id") or f"run-{secrets.token_hex(4)}"
     group = fields.get("group") or name
-    suffixes = [f"-{config['index']}" if "index" in config else "" for config in submission.configs]
+    suffixes = ["" if job.index is None else f"-{job.index}" for job in map(JobConfig.of, submission.configs)]
     if faults := Checker(ID).faults(name + max(suffixes, key=len)):
         raise ValueError(f"--id: {faults[0].message}")
     await check_may_upload_code(client, "running a command")

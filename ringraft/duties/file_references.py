@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from ringraft.archive.outputs import JobOutput, split_hashes
 from ringraft.data.file_set import FileSet
+from ringraft.payloads.job import JobConfig
 from ringraft.responses.files import MissingReference, ReferenceKind
 from ringraft.run_key import RunKey
 from ringraft.state.model import COMPLETED, RUN_TYPE, WindowSize
@@ -415,9 +416,8 @@ def _input_files(item: Item) -> list[str]:
     config = unpacked_map(new.config)
     values: list[Any] = []
     if new.work_type == RUN_TYPE and needs_code(new.requirements):
-        values.append(config.get("bundle"))
-        if isinstance(inputs := config.get("inputs"), dict):
-            values += inputs.values()
+        job = JobConfig.of(config)
+        values += [job.bundle, *(job.inputs.values() if isinstance(job.inputs, dict) else ())]
     elif new.class_key and new.work_type in STAGE_TYPES:
         for value in map(config.get, STAGE_INPUTS):
             values += value if isinstance(value, list) else [value]

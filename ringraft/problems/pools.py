@@ -40,9 +40,8 @@ def of_pools(tables: Tables, problems: Iterable[PoolProblem], settings: NotifySe
         title = f"Pool {problem.pool} {TITLES.get(problem.code, 'needs attention')}"
         after_s = min(OUTAGE_S, settings.stuck_s) if problem.is_outage else 0.0
         after_s = settings.stuck_s if problem.code in PASSING_CODES and not problem.is_urgent else after_s
-        notice = Notice(
-            "budget", title, tuple(f"{code}:{problem.pool}:{budget}" for code in codes), after_s, problem.machines
-        )
+        keys = tuple(f"{code}:{problem.pool}:{budget}" for code in codes)
+        notice = Notice("budget", title, keys, after_s, problem.machines)
         severity = ERROR if problem.is_urgent else WARNING
         fix = problem.fix if "ringraft " in problem.fix else f"{problem.fix}; see ringraft pool show {problem.pool}"
         yield Problem(problem.code, problem.pool, severity, problem.detail, fix, "machines", notice=notice)

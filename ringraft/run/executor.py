@@ -61,11 +61,8 @@ def with_trial(executors: Executors, secret_files: Mapping[str, str], digest: st
 
 
 def _not_of_trial(digest: str, item: ProgramRun) -> str | None:
-    config = item.config
-    is_harmless = TrialConfig.of(config).step in (pool_trial.CUDA, pool_trial.FILE) and config.keys() <= {
-        "step",
-        "file",
-    }
+    config, own = item.config, TrialConfig.fields(step="", file="").keys()
+    is_harmless = TrialConfig.of(config).step in (pool_trial.CUDA, pool_trial.FILE) and config.keys() <= own
     return None if is_harmless or pool_trial.digest(config) == digest else "this machine was rented for another trial"
 
 

@@ -13,6 +13,7 @@ import msgpack
 from ringraft.bundles import bundle
 from ringraft.games import manifest
 from ringraft.machines import pool_trial
+from ringraft.payloads.games import TrainingResult
 from ringraft.payloads.job import TrialConfig
 from ringraft.pools.fit import FIXES, hardware_refusal, shares_of
 from ringraft.run.gpu_meter import GpuMeter
@@ -121,7 +122,7 @@ def _misfits(game: manifest.Manifest, offered: Mapping[str, Any]) -> Iterator[st
 
 def _gpu_steps(game: manifest.Manifest, report: check.Report, meter: GpuMeter) -> Iterator[Step]:
     """Whether each stage that asks for a GPU has used it. Many programs fall back to the CPU without a word."""
-    has_model = any(step.name.startswith("train") and (step.result or {}).get("model") for step in report.steps)
+    has_model = any(step.name.startswith("train") and TrainingResult.of(step.result).model for step in report.steps)
     for name, stage in game.stages.items():
         if "gpu" not in (stage.requirements or {}) or (use := meter.uses.get(name)) is None:
             continue

@@ -21,6 +21,7 @@ from ringraft.data import sync
 from ringraft.games.builds import builds_of
 from ringraft.games.work_types import NO_SEARCH_STEPS
 from ringraft.items.item_fields import WORK_TYPE_ALIASES
+from ringraft.payloads.games import BuildConfig
 from ringraft.requests.base import Request
 from ringraft.worker.inherited import find_program
 from ringraft.worker.item import ProgramRun, StoredItem
@@ -181,7 +182,7 @@ class Executor:
     def files(self, config: Mapping[str, Any]) -> list[str]:
         """The hashes of the input files that ``config`` names, without duplicates."""
         named: list[str] = []
-        agents = [build.get("agent") for build in builds_of(config).values()] if self.build else []
+        agents = [BuildConfig.of(build).agent for build in builds_of(config).values()] if self.build else []
         for value in (*map(config.get, self.inputs), agents):
             value = list(value.values()) if isinstance(value, dict) and self.has_nested_inputs else value
             for each in value if isinstance(value, list) else [value]:

@@ -104,18 +104,14 @@ async def execute(call: Call) -> SyncPlan:
 async def status(call: Call) -> SyncStatus:
     """Return the replication status, with the problems that this route had before there was ``/problems``."""
     summary, rows = leader_replicator(call).status(), []
-    for fault in problems_for(call):
-        row: FileProblem = {
-            "code": fault.kind,
-            "is_urgent": fault.severity is ERROR,
-            "detail": fault.cause,
-            "fix": fault.fix,
-        }
-        if fault.kind.startswith("pool_"):
-            row["pool"] = fault.subject
-        elif fault.kind in VOTER_KINDS:
-            row["voter"] = fault.subject
-        elif fault.kind not in FILE_KINDS:
+    for problem in problems_for(call):
+        is_urgent = problem.severity is ERROR
+        row: FileProblem = {"code": problem.kind, "is_urgent": is_urgent, "detail": problem.cause, "fix": problem.fix}
+        if problem.kind.startswith("pool_"):
+            row["pool"] = problem.subject
+        elif problem.kind in VOTER_KINDS:
+            row["voter"] = problem.subject
+        elif problem.kind not in FILE_KINDS:
             continue
         rows.append(row)
     return {**summary, "problems": rows}

@@ -17,6 +17,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import Fault, shown
 from ringraft.games import player_name
 from ringraft.games.arguments import BEST
+from ringraft.payloads.games import GameConfig
 from ringraft.requests.ratings import NewAgentName
 from ringraft.responses.players import AgentNamed
 from ringraft.run_key import RunKey
@@ -39,7 +40,7 @@ VERB: Final = Verb("elo_name", Role.SUBMITTER, True, False)
 async def _why_taken(call: Call, variant: str, names: Iterable[str]) -> dict[str, str]:
     """Return the reason for each name that no model can get, because it means another agent."""
     tables, results = call.node.replica.machine.tables, call.node.results
-    game = game_catalog.of_config(tables, {"board_type": RunKey.of(variant).board_type})
+    game = game_catalog.of_config(tables, GameConfig.fields(board_type=RunKey.of(variant).board_type))
     recorded = set[str]() if results is None else await results.recorded_agents(variant)
     reasons = {}
     for name in names:

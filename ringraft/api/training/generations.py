@@ -15,11 +15,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Checker
 from ringraft.duties.retention import games_retention_s
-from ringraft.requests.runs import (
-    RUN_IN_PATH,
-    GenerationsQuery,
-    RollbackRequest,
-)
+from ringraft.requests.runs import RUN_IN_PATH, GenerationsQuery, RollbackRequest
 from ringraft.responses.training import Generations, RolledBack
 from ringraft.state.commands import RollBack
 from ringraft.state.model import Done, Rejected

@@ -31,6 +31,7 @@ from ringraft.games.manifest import PLACES_OF_STAGE_FIELDS
 from ringraft.games.outcomes import unfinished_text
 from ringraft.items.endings import ArgumentError
 from ringraft.payloads.games import GameConfig
+from ringraft.payloads.plans import PlanConfig
 from ringraft.problems import short_lives
 from ringraft.problems.work import why_due_items_wait
 from ringraft.requests.loops import LoopRecovery, NamedLoop
@@ -208,7 +209,7 @@ class Loops(plans.Plans):
         return [*size_warnings(settings, game, items_at_once, origins), *match_warnings(settings, game), *too_long]
 
     def _stages(self, config: Mapping[str, Any]) -> tuple[str, ...]:
-        has_selfplay = not (LoopSettings.of(config).games_from or config.get("trainer_plays"))
+        has_selfplay = not (LoopSettings.of(config).games_from or PlanConfig.of(config).trainer_plays)
         return tuple(work_type for work_type in STAGES if work_type != GAMES or has_selfplay)
 
     async def control(self, call: Call) -> LoopChanged:

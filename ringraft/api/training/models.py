@@ -10,11 +10,7 @@ from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import problem_from_faults
 from ringraft.base.schema import Checker, Fault
-from ringraft.requests.runs import (
-    RUN_IN_PATH,
-    ModelsQuery,
-    Promotion,
-)
+from ringraft.requests.runs import RUN_IN_PATH, ModelsQuery, Promotion
 from ringraft.responses.parts import Items
 from ringraft.responses.training import EarlierModel, Models, Promoted
 from ringraft.run_key import RunKey

@@ -22,11 +22,7 @@ from ringraft.payloads.games import TrainingConfig
 from ringraft.requests.base import PagingByName
 from ringraft.requests.campaigns import NewCampaign, NewTarget, SprtRule, StopRules, TrainingRule
 from ringraft.responses.parts import Page
-from ringraft.responses.scheduling import (
-    Campaign,
-    CampaignChanged,
-    CampaignCreated,
-)
+from ringraft.responses.scheduling import Campaign, CampaignChanged, CampaignCreated
 from ringraft.run_key import RunKey
 from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state.commands import CreateCampaign, EndCampaign, Op, PauseCampaign, ResumeCampaign, SetTarget

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.payloads.plans import PlanConfig
 from ringraft.run_key import RunKey
 from ringraft.state.model import Purpose
 from ringraft.state.payloads import sha256_of, unpacked_map
@@ -36,12 +37,12 @@ HASH_CHARS: Final = 8
 def describe_run(item: Item) -> str | None:
     """Return the item's run as a user types it, such as ``nim:wide``. None if it is no stage or step of a game."""
     new, config = item.spec.new, unpacked_map(item.spec.new.config)
-    game, players = config.get("board_type"), config.get("num_players")
+    game, players = config.get("board_type"), (plan := PlanConfig.of(config)).num_players
     if new.work_type not in (*STAGE_NAMES, PLAN_TYPE) or not isinstance(game, str):
         return None
     if isinstance(players, int) and players > 2:
         game = RunKey.join_players(game, players)
-    return RunKey.join(game, config.get("name") if new.work_type == PLAN_TYPE else new.experiment)
+    return RunKey.join(game, plan.name if new.work_type == PLAN_TYPE else new.experiment)
 
 
 def describe_item(tables: Tables, item: Item) -> str | None:
@@ -50,7 +51,7 @@ def describe_item(tables: Tables, item: Item) -> str | None:
     if run is None:
         return None
     config = unpacked_map(item.spec.new.config)
-    text, games = _activity(tables, item, config), config.get("num_games")
+    text, games = _activity(tables, item, config), PlanConfig.of(config).num_games
     if isinstance(games, int) and item.spec.new.work_type != PLAN_TYPE:
         text += ", 1 game" if games == 1 else f", {games:,} games"
     return f"{text} · {run}"
@@ -77,7 +78,7 @@ def _activity(tables: Tables, item: Item, config: Mapping[str, Any]) -> str:
             return "Tournament"
         case "cmaes":
             return "Test of a candidate's weights"
-    return f"Next step of the {PLAN_NAMES.get(str(config.get('planner')), 'plan')}"
+    return f"Next step of the {PLAN_NAMES.get(str(PlanConfig.of(config).planner), 'plan')}"
 
 
 def _agent(tables: Tables, key: str, agent: object) -> str:

@@ -18,6 +18,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.timeslice import in_slices
 from ringraft.payloads.job import JobConfig
+from ringraft.payloads.plans import PlanConfig
 from ringraft.requests.search import TEXT_CHARS_MAX, FailuresQuery, SearchQuery
 from ringraft.responses.work import Failures, Found, FoundRow
 from ringraft.state import view
@@ -138,7 +139,7 @@ def _summary(item: Item) -> str:
     """The item's command with its array values filled in, or else the plain values of its config."""
     config = unpacked_map(item.spec.new.config)
     job = JobConfig.of(config)
-    if item.spec.new.work_type == PLAN_TYPE and config.get("planner") == "loop":
+    if item.spec.new.work_type == PLAN_TYPE and PlanConfig.of(config).planner == "loop":
         return "Plans the loop's next step"
     if not isinstance(job.command, list):
         plain = (f"{name}={value}" for name, value in config.items() if isinstance(value, str | int | float))

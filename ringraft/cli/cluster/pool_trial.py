@@ -263,7 +263,7 @@ class Trial:
         added = await self._queue.add(
             pool_trial.WORK_TYPE,
             config,
-            work_id=f"{self._name}-{config['step']}",
+            work_id=f"{self._name}-{TrialConfig.of(config).step}",
             group=self._name,
             target_node=self._machine["node_id"],
             requirements={"gpu": {"count": count}} if count else {},

@@ -16,15 +16,7 @@ from ringraft.cli.files.transfer import local_files, note_upload
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
-from ringraft.cli.support.output import (
-    OutputFormat,
-    ago,
-    echo_err,
-    output_format,
-    printed,
-    render,
-    wants_document,
-)
+from ringraft.cli.support.output import OutputFormat, ago, echo_err, output_format, printed, render, wants_document
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Rows
 from ringraft.cli.support.run_argument import ABOUT_RUNS, best_model, config_of, given_twice, model_of, run_argument
@@ -32,12 +24,7 @@ from ringraft.cli.support.spreadsheet import print_csv
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import model_info, model_show
-from ringraft.cli.training.generations import (
-    all_details,
-    generations_table,
-    print_generations,
-    rollback,
-)
+from ringraft.cli.training.generations import all_details, generations_table, print_generations, rollback
 from ringraft.cli.work.model_names import PREFIX, full_hash, unknown
 from ringraft.client import ClientError
 from ringraft.client.files import Files

@@ -11,6 +11,7 @@ from typing import Any, Final
 from ringraft.base import values
 from ringraft.base.dotted import NAME_CHARS_MAX, flat
 from ringraft.items import run_config
+from ringraft.payloads.job import JobConfig
 
 Cell = bool | int | float | str | None
 
@@ -35,14 +36,12 @@ def config_parameters(config: Mapping[Any, Any]) -> dict[str, Cell]:
 
 def run_parameters(config: Mapping[str, Any]) -> dict[str, Cell]:
     """The parameters of a ``ringraft run`` item, as text: its row or index, its arguments and its environment."""
-    if "values" in config:
-        own = dict(config["values"])
-    else:
-        own = {"index": str(config["index"])} if "index" in config else {}
-    variables = {name: text for name, text in config.get("env", {}).items() if not _is_template(text, own)}
+    job = JobConfig.of(config)
+    own = dict(job.values) if "values" in config or job.index is None else {"index": str(job.index)}
+    variables = {name: text for name, text in job.env.items() if not _is_template(text, own)}
     files = run_config.code_of(config)
     found = dict(own)
-    for more in (_arguments(tuple(config.get("command", ())), tuple(own)), variables, flat(files)):
+    for more in (_arguments(tuple(job.command), tuple(own)), variables, flat(files)):
         for name, text in more.items():
             found.setdefault(name, text)
     return {name[:NAME_CHARS_MAX]: _text(text) or None for name, text in found.items()}

@@ -61,7 +61,7 @@ class Books:
         game, config = game_of_variant(tables, new.class_key), unpacked_map(new.config)
         if game is None or "first_game" not in game.declaration.match_placeholders:
             return new
-        agents = _agents_of(tables, new, config)
+        agents = _agents_of(tables, new, match := MatchConfig.of(config))
         games = len(agents) if new.work_type == TOURNAMENT else config.get("num_games", ITEM_GAMES)
         keys = _counting_records(tables, new, agents)
         if type(games) is not int or not 0 < games <= TOTAL_MAX or not keys:
@@ -70,15 +70,15 @@ class Books:
         if new.work_type != TOURNAMENT:
             players = players_in(new.class_key)
             is_whole = tables.version >= TESTS_SINCE and not games % players
-            own = config.get("first_game") if tables.version >= TESTS_SINCE else 0
+            own = match.first_game if tables.version >= TESTS_SINCE else 0
             start = own if type(own) is int and 0 <= own <= TOTAL_MAX else 0
             first_game = self._take(keys, pair, games, multiple=players if is_whole else 1, start=start)
             numbers = MatchConfig.fields(first_game=first_game)
         else:
             line, seatings = self._lines.get((new.class_key, pair), (0, []))
-            if not 0 < len(seatings) < games or config["seats"] in seatings or tables.version < TESTS_SINCE:
+            if not 0 < len(seatings) < games or match.seats in seatings or tables.version < TESTS_SINCE:
                 line, seatings = self._take(keys, pair, games, multiple=games) // games, []
-            self._lines[new.class_key, pair] = line, [*seatings, config["seats"]]
+            self._lines[new.class_key, pair] = line, [*seatings, match.seats]
             numbers = MatchConfig.fields(match=line)
         return replace(new, config=msgpack.packb(config | numbers))
 
@@ -147,19 +147,19 @@ def without_number(tables: TrainingTables, stored: NewItem, asked: NewItem) -> N
     return replace(stored, config=asked.config) if is_numbered else stored
 
 
-def _agents_of(tables: TrainingTables, new: NewItem, config: Mapping[str, Any]) -> list[str]:
+def _agents_of(tables: TrainingTables, new: NewItem, config: MatchConfig) -> list[str]:
     """A model opens alike with any number of simulations."""
-    agents = config.get("seats") if new.work_type == TOURNAMENT else _sides_of(tables, key_of(new), config)
+    agents = config.seats if new.work_type == TOURNAMENT else _sides_of(tables, key_of(new), config)
     return sorted(str(agent).lower().partition("@")[0] for agent in agents) if isinstance(agents, list) else []
 
 
-def _sides_of(tables: TrainingTables, key: str, config: Mapping[str, Any]) -> list[Any]:
+def _sides_of(tables: TrainingTables, key: str, config: MatchConfig) -> list[Any]:
     """A side that is left out is the model that a worker would choose now (``training/stages/resolve.py``)."""
     trained = tables.lineages[key].models if key in tables.lineages else ()
     best, newest = tables.best_model(key).hex(), [model.hex() for model in reversed(trained)]
-    candidate = config.get("candidate") or next(iter(newest), best)
+    candidate = config.candidate or next(iter(newest), best)
     rivals = (model for model in (best, *newest) if model and model != candidate)
-    return [candidate, config.get("opponent") or next(rivals, None)]
+    return [candidate, config.opponent or next(rivals, None)]
 
 
 def _counting_records(tables: TrainingTables, new: NewItem, agents: Sequence[str]) -> list[tuple[str, str]]:

@@ -87,7 +87,7 @@ def _games_handed_out(order: CampaignOrder, tally: TallyRecord, config: dict[str
     """Return the games of a campaign's completed and unfinished matches, after which its next item goes on."""
     if order.unit == "num_games":
         return tally.done + tally.open
-    item_games = config.get("num_games")
+    item_games = MatchConfig.of(config).num_games
     if type(item_games) is int and 0 < item_games <= COUNT_MAX:
         return tally.minted * item_games
     return tally.minted

@@ -16,6 +16,7 @@ from typing import Any
 import msgpack
 
 from ringraft.payloads.games import GameConfig
+from ringraft.payloads.plans import PlanConfig
 from ringraft.state.legacy import ids
 from ringraft.state.model import NewItem, Origin, Purpose, Rejected
 from ringraft.state.payloads import unpacked_map
@@ -104,7 +105,7 @@ class Completion:
         step = self._item.spec.new
         if loops.loop_id_of(self._tables, self._item):
             return replace(op, spawn=tuple(map(ids.with_origin, op.spawn)), then=op.then and ids.with_origin(op.then))
-        if unpacked_map(step.config).get("planner") != "gauntlet":
+        if PlanConfig.of(unpacked_map(step.config)).planner != "gauntlet":
             return op
         purpose = purpose_in_gauntlet(step, is_awaited=op.then is not None)
         origin = Origin(loop="", generation=0, purpose=purpose)
@@ -156,11 +157,11 @@ class Completion:
 
 def purpose_in_gauntlet(step: NewItem, *, is_awaited: bool) -> Purpose:
     """Return the purpose of the games that a gauntlet's step adds. No step awaits those that follow the decision."""
-    if not unpacked_map(step.config).get("promote"):
+    if not PlanConfig.of(unpacked_map(step.config)).promote:
         return Purpose.TEST
     return Purpose.GATE if is_awaited else Purpose.RATING
 
 
 def is_voters_step(new: NewItem) -> bool:
     """Whether the item is a step of a planner that the leader runs for a worker that has only a token."""
-    return new.work_type == PLAN_TYPE and unpacked_map(new.config).get("planner") in VOTERS_PLANNERS
+    return new.work_type == PLAN_TYPE and PlanConfig.of(unpacked_map(new.config)).planner in VOTERS_PLANNERS

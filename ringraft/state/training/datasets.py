@@ -450,7 +450,7 @@ def skips_old_games(tables: TrainingTables, training: NewItem) -> bool:
 
 def _models_for(tables: TrainingTables, training: NewItem) -> set[bytes]:
     assert training.max_lag is not None
-    model = sha256_of(unpacked_map(training.config).get("model")) or b""
+    model = sha256_of(TrainingConfig.of(unpacked_map(training.config)).model) or b""
     return fresh_models(tables, key_of(training), model, training.max_lag, has_state=training.has_state)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from ringraft.payloads.games import SelfplayResult
 from ringraft.state.model import COMPLETED, RUNNING, WorkState
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.records import Item
@@ -41,7 +42,7 @@ def count_attempt(usage: EngineUsage, leased: Item, after: Item, wall_ms: int) -
         return usage
     if (warm_up_ms := warm_up_in(result)) is None:
         warm_up_ms = usage.warm_up_ms
-    if result.get("games"):
+    if SelfplayResult.of(result).games:
         usage = replace(usage, warm_up_ms=warm_up_ms)
     cause = FAILED if engine.get("crashed") else engine.get("stopped")
     if not isinstance(cause, str):
@@ -83,7 +84,7 @@ def _cause_without_result(leased: Item, after: Item) -> str | None:
 
 def warm_up_in(result: Mapping[str, object]) -> int | None:
     """Return the warm-up that an engine's item has reported, in milliseconds."""
-    engine = result.get("engine")
+    engine = SelfplayResult.of(result).engine
     warm_up_ms = engine.get("warm_up_ms") if isinstance(engine, dict) else None
     return warm_up_ms if type(warm_up_ms) is int and 0 <= warm_up_ms <= WARM_UP_MS_MAX else None
 

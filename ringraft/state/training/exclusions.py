@@ -178,10 +178,8 @@ class Filter:
                 continue
             if rule.since_wall_ms > summary.oldest_wall_ms:
                 return None
-            start, stop = (
-                max(0, rule.first - first),
-                count if rule.end is None else max(0, min(count, rule.end - first)),
-            )
+            start = max(0, rule.first - first)
+            stop = count if rule.end is None else max(0, min(count, rule.end - first))
             numbers = range(start, stop) if own is None else _places(summary.node_numbers, own, start, stop)
             is_any = len(players) == len(summary.players)
             matched.update(numbers if is_any else (each for each in numbers if summary.player_numbers[each] in players))

@@ -153,7 +153,7 @@ def with_player(tables: TrainingTables, loop: LoopRecord, config: dict[str, Any]
     """Return the config of an endless loop's self-play item, with the model that ``choose_player`` picks."""
     if loop.order is None or loop.order.max_lag is None:
         return config
-    max_lag, best = loop.order.max_lag, sha256_of(config.get("model")) or b""
+    max_lag, best = loop.order.max_lag, sha256_of(ModelConfig.of(config).model) or b""
     player = choose_player(best, trainer_line(tables, loop.key, max_lag), max_lag, loop.gates)
     return config | ModelConfig.fields(model=player.hex() or None)
 
@@ -171,7 +171,7 @@ def is_aging(tables: TrainingTables, loop: LoopRecord, selfplay: Item) -> bool:
     """Return whether an endless loop's next training is the last that may get this item's games."""
     if loop.order is None or loop.order.max_lag is None:
         return False
-    player = sha256_of(unpacked_map(selfplay.spec.new.config).get("model")) or b""
+    player = sha256_of(ModelConfig.of(unpacked_map(selfplay.spec.new.config)).model) or b""
     return player not in _fresh_models(tables, loop.key, model_to_train(tables, loop), loop.order.max_lag - 1)
 
 

@@ -11,7 +11,7 @@ from itertools import accumulate
 from math import lcm
 from typing import Any, Final
 
-from ringraft.payloads.games import ModelConfig
+from ringraft.payloads.games import MatchResult, ModelConfig
 from ringraft.state.model import Purpose, WorkState
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.records import Item
@@ -52,7 +52,7 @@ def with_opponent(
     """
     members = [member for member in league.members if not _is_abandoned(tables, key, member)]
     bounds = list(accumulate(member.weight for member in members))
-    opponent = config.get("model")
+    opponent = ModelConfig.of(config).model
     if bounds and bounds[-1]:
         drawn = members[bisect_right(bounds, spread(turn) * bounds[-1] // _SPREAD)]
         if drawn.kind is not MemberKind.BEST:
@@ -72,9 +72,8 @@ def has_failed_against_member(tables: TrainingTables, item: Item) -> bool:
         return False
     if loops.purpose_of(item) not in (Purpose.PLAY, Purpose.TRAIN):
         return False
-    config = unpacked_map(item.spec.new.config)
-    opponent = config.get("opponent")
-    is_member = isinstance(opponent, str) and opponent != config.get("model")
+    config = ModelConfig.of(unpacked_map(item.spec.new.config))
+    is_member = isinstance(config.opponent, str) and config.opponent != config.model
     return is_member and loops.loop_id_of(tables, item) in tables.leagues
 
 
@@ -89,7 +88,7 @@ def score_of(result: Mapping[str, Any], generation: int, players: int) -> Score 
     if not all(type(count) is int and count >= 0 for count in counts) or not 0 < sum(counts) <= GAMES_MAX:
         return None
     wins, draws, _ = counts
-    shared = read_shared(result.get("shared"), draws, players) or ()
+    shared = read_shared(MatchResult.of(result).shared, draws, players) or ()
     points = wins * POINT + (draws - sum(shared)) * POINT // players
     points += sum(count * POINT // seats for seats, count in zip(SHARERS, shared, strict=False))
     return Score(generation, points, sum(counts))

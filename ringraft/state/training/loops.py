@@ -11,6 +11,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from ringraft.bounds import COUNT_MAX
+from ringraft.payloads.plans import PlanConfig
 from ringraft.run_key import RunKey
 from ringraft.state.legacy import ids
 from ringraft.state.model import PENDING, NewItem, Origin, Purpose, WindowSize, WorkState
@@ -81,7 +82,7 @@ def live_items(tables: TrainingTables, loop_id: str) -> list[Item]:
 
 
 def runs_loop_planner(new: NewItem) -> bool:
-    return new.work_type == "plan" and unpacked_map(new.config).get("planner") == "loop"
+    return new.work_type == "plan" and PlanConfig.of(unpacked_map(new.config)).planner == "loop"
 
 
 def is_step(tables: TrainingTables, item: Item) -> bool:
@@ -98,9 +99,9 @@ def with_leader(tables: TrainingTables, step: NewItem) -> NewItem:
     """
     if tables.version < CONTROLLER_SINCE or step.origin is not None or not step.class_key:
         return step
-    config = unpacked_map(step.config)
-    is_newer_kind = config.get("planner") == "spsa" or (config.get("planner") == "tournament" and "builds" in config)
-    if config.get("planner") != "gauntlet" and not (is_newer_kind and tables.version >= TESTS_SINCE):
+    planner = PlanConfig.of(config := unpacked_map(step.config)).planner
+    is_newer_kind = planner == "spsa" or (planner == "tournament" and "builds" in config)
+    if planner != "gauntlet" and not (is_newer_kind and tables.version >= TESTS_SINCE):
         return step
     return replace(step, origin=Origin("", 0, Purpose.STEP))
 

@@ -85,7 +85,7 @@ def sum_rotations(parts: Iterable[Iterable[Sequence[int]]]) -> Rotations:
 
 def read_rotations(result: Mapping[str, Any], players: int) -> Rotations | None:
     """Parse ``pairs``, the candidate's points from each opening. Return None if they contradict the result's counts."""
-    field, counts = result.get("pairs"), [result.get(name) for name in COUNTS]
+    field, counts = MatchResult.of(result).pairs, [result.get(name) for name in COUNTS]
     if field is None:
         return ()
     whole = [count for count in counts if type(count) is int]
@@ -111,7 +111,7 @@ def pairs_field(places: Sequence[float | None], first_game: int, players: int) -
 
 def distinct_of(result: Mapping[str, Any], games: int) -> int | None:
     """Return how many of a result's ``games`` differ in their moves or seats, or None if it has no valid count."""
-    distinct: Any = result.get("distinct")
+    distinct: Any = MatchResult.of(result).distinct
     is_valid = type(distinct) in (int, float) and 1 <= distinct <= games and distinct == int(distinct)
     return int(distinct) if is_valid else None
 

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from ringraft.payloads.games import MatchConfig
 from ringraft.state.legacy import ids
 from ringraft.state.model import NewItem, Purpose
 from ringraft.state.payloads import sha256_of, unpacked_map
@@ -51,7 +52,7 @@ def with_milestone(tables: TrainingTables, ancestry: AncestryRecord, added: Sequ
     matches = [new for new in added if _purpose_of(new) is Purpose.MILESTONE]
     if not matches or tables.version < MILESTONES_SINCE or ancestry.key not in tables.ancestries:
         return None
-    model = sha256_of(unpacked_map(matches[0].config).get("candidate"))
+    model = sha256_of(MatchConfig.of(unpacked_map(matches[0].config)).candidate)
     if model is None:
         return None
     work_ids = tuple(new.work_id for new in added if new.work_id and _purpose_of(new) in MILESTONE_PURPOSES)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from ringraft.payloads.plans import PlanConfig
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.records import Item, is_for_leader
@@ -35,7 +36,7 @@ def with_version(tables: TrainingTables, step: NewItem, parent: Item | None) -> 
     game = game_of_variant(tables, step.class_key)
     if tables.version < TESTS_SINCE or game is None or (step.origin is not None and step.origin.loop):
         return step
-    if unpacked_map(step.config).get("planner") not in MEASURING_PLANNERS:
+    if PlanConfig.of(unpacked_map(step.config)).planner not in MEASURING_PLANNERS:
         return step
     return replace(step, game_version=inherited_version(step, parent) or game.version)
 

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ringraft.payloads.games import StageResult
 from ringraft.state.training.exclusions import is_player
 from ringraft.state.training.pages import Played
 from ringraft.state.training.records import PlayStatsRecord, Selection
@@ -57,8 +58,7 @@ _decode_parts = msgspec.msgpack.Decoder(list[Part]).decode
 
 def stats_of(result: Any) -> dict[str, float]:
     """Return the valid numbers under a result's ``stats``."""
-    stats = result.get("stats") if isinstance(result, dict) else None
-    if not isinstance(stats, dict):
+    if not isinstance(stats := StageResult.of(result).stats, dict):
         return {}
     names = sorted(name for name, value in stats.items() if _is_valid(name, value))
     return {name: float(stats[name]) for name in names[:NAMES_MAX]}
@@ -66,8 +66,7 @@ def stats_of(result: Any) -> dict[str, float]:
 
 def training_stats_of(result: Any) -> dict[str, float | str]:
     """Return the numbers under a training's ``stats``. They are never summed, so those that exploded are kept."""
-    stats = result.get("stats") if isinstance(result, dict) else None
-    if not isinstance(stats, dict):
+    if not isinstance(stats := StageResult.of(result).stats, dict):
         return {}
     numbers = {name: value for name, value in stats.items() if type(value) in (int, float) or value in NOT_FINITE}
     names = sorted(filter(_is_name, numbers))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeVar
 
+from ringraft.payloads.games import GameConfig, SelfplayResult, TrainingResult
 from ringraft.payloads.plans import PlanConfig
 from ringraft.state.payloads import sha256_of
 
@@ -64,10 +65,8 @@ def data_files(result: Any, artifacts: Any) -> list[tuple[bytes, int]]:
 
 def games_played(result: Any, config: Any) -> int:
     """The number of games in a self-play item: the result's ``games``, or else the config's ``num_games``."""
-    for given, name in ((result, "games"), (config, "num_games")):
-        if isinstance(given, Mapping) and type(given.get(name)) is int:
-            return max(0, int(given[name]))
-    return 0
+    games = played if type(played := SelfplayResult.of(result).games) is int else GameConfig.of(config).num_games
+    return max(0, games) if type(games) is int else 0
 
 
 def wants_more_games(result: Any) -> bool:
@@ -77,13 +76,12 @@ def wants_more_games(result: Any) -> bool:
 
 def is_directory_model(result: Any) -> bool:
     """Whether the model of a training's result is a packed directory."""
-    return isinstance(result, Mapping) and type(result.get("model_files")) is int
+    return type(TrainingResult.of(result).model_files) is int
 
 
 def trained_model(result: Any, artifacts: Any) -> bytes | None:
     """The model of a training: the result's ``model``, by hash or by name, or else its only artifact."""
-    given = result.get("model") if isinstance(result, Mapping) else None
-    stored = stored_artifacts(artifacts)
+    given, stored = TrainingResult.of(result).model, stored_artifacts(artifacts)
     if given is None:
         return stored[0][1] if len(stored) == 1 else None
     by_name = (digest for each, digest in stored if given in (each.get("name"), each.get("path")))

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property, partial
 
 from ringraft.archive.store import Archive
+from ringraft.payloads.plans import PlanConfig
 from ringraft.responses.ratings import MeanPoints, Verdict
 from ringraft.responses.training import Generation
 from ringraft.run_key import RunKey
@@ -276,7 +277,7 @@ def _in_gate(tables: Tables, key: str, newest: Sequence[ModelRow]) -> frozenset[
         if loop.key == key and not loop.has_ended:
             step = tables.items.get(loop.step)
             models |= {entry["model"] for entry in history_of(loop) if entry["promoted"] is None}
-            models.add(None if step is None else unpacked_map(step.spec.new.config).get("candidate"))
+            models.add(None if step is None else PlanConfig.of(unpacked_map(step.spec.new.config)).candidate)
     for row in newest:
         step = tables.items.get((row["work_id"] or "").lower())
         for _ in range(GATE_STEPS_MAX):

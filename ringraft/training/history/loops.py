@@ -12,7 +12,8 @@ from ringraft.games.loop_settings import SETTINGS, LoopSettings, changed
 from ringraft.games.outcomes import activity_of, outcome_of
 from ringraft.games.run_name import players_of
 from ringraft.items.setup_wait import setup_wait_in
-from ringraft.payloads.plans import PlanResult
+from ringraft.payloads.games import GameConfig
+from ringraft.payloads.plans import PlanConfig, PlanResult
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopGeneration, LoopReport, LoopSetup
 from ringraft.state.model import WindowSize
@@ -77,7 +78,7 @@ def is_in_lockstep(record: LoopRecord) -> bool:
     settings = settings_of(record)
     if record.state != ACTIVE or not settings.is_in_lockstep or settings.games_from:
         return False
-    return not config_of(record).get("trainer_plays")
+    return not PlanConfig.of(config_of(record)).trainer_plays
 
 
 def max_lag_of(tables: Tables, key: str) -> int | None:
@@ -226,7 +227,7 @@ def complete_report(config: Mapping[str, Any], report: Mapping[str, Any]) -> Loo
         "num_players": settings.num_players,
         "params": dict(settings.params or {}),
         "endless": settings.endless,
-        "trainer_plays": config.get("trainer_plays") is True,
+        "trainer_plays": PlanConfig.of(config).trainer_plays is True,
         "games_from": settings.games_from,
         "forked_from": settings.forked_from,
         "generation": 0,
@@ -282,7 +283,7 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
         is_training = True  # It waits only for a worker.
     view: LoopReport = {
         "state": "running",
-        "num_players": unpacked_map(record.order.play.config).get("num_players"),
+        "num_players": GameConfig.of(unpacked_map(record.order.play.config)).num_players,
         "generation": record.trained - record.gates,
         "generations": None,
         "step": AFTER_TRAINING if is_training else AFTER_GATE if record.gates else AFTER_PLAY,

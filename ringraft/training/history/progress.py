@@ -15,6 +15,7 @@ from ringraft.archive.row import ArchiveRow, item_of, render_body
 from ringraft.archive.store import backfill
 from ringraft.archive.usage import SPAN_MAX_S
 from ringraft.bounds import RESULT_GAMES_MAX
+from ringraft.payloads.games import TrainingConfig, TrainingResult
 from ringraft.responses.work import WorkItem
 from ringraft.run_key import RunKey
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
@@ -101,7 +102,8 @@ def _add_model(connection: sqlite3.Connection, item: Item) -> None:
         return
     listed = artifacts if isinstance(artifacts, list) else []
     file = next((one for one in listed if isinstance(one, Mapping) and one.get("sha256") == model.hex()), {})
-    parent = sha256_of(result.get("from_model")) or sha256_of(unpacked_map(item.spec.new.config).get("model"))
+    config = TrainingConfig.of(unpacked_map(item.spec.new.config))
+    parent = sha256_of(TrainingResult.of(result).from_model) or sha256_of(config.model)
     losses = ((name, value) for name, value in result.items() if _is_loss(name, value))
     details: _StoredDetails = {
         "work_id": item.spec.work_id,

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ringraft.archive.row import item_of
+from ringraft.payloads.plans import PlanConfig
 from ringraft.state.payloads import unpacked_map
 from ringraft.training.seeds import loop_seed
 
@@ -43,7 +44,7 @@ def _read_seed(connection: sqlite3.Connection, loop_id: str) -> int | None:
     row = connection.execute("SELECT body FROM item WHERE key = ? AND work_type = 'plan'", (loop_id,)).fetchone()
     if row is None:
         return None
-    given = unpacked_map(item_of(row[0]).spec.new.config).get("seed")
+    given = PlanConfig.of(unpacked_map(item_of(row[0]).spec.new.config)).seed
     return loop_seed(loop_id, given if type(given) is int else None)
 
 

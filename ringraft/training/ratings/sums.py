@@ -140,11 +140,8 @@ class ResultSums:
                 changed.add(self._add_match(part, seats, part.counts))
             elif part.points is not None and len(part.points) == 2:
                 first, second = part.points
-                counts = (
-                    part.results * (first > second),
-                    part.results * (first == second),
-                    part.results * (first < second),
-                )
+                games = part.results
+                counts = games * (first > second), games * (first == second), games * (first < second)
                 changed.add(self._add_match(part, seats, counts))
             else:
                 self._add_ranking(dict(zip(seats, part.points or (), strict=True)), part.results)

@@ -170,8 +170,8 @@ def split_variant(tables: Tables, config: dict[str, Any]) -> dict[str, Any]:
     game, players = RunKey(name).board_type, RunKey(name).players or 0
     if not PLAYERS_MIN <= players <= PLAYERS_MAX:
         return config
-    if config.get("num_players") not in (None, players):
-        detail = f"num_players is {shown(config['num_players'])}, but {name} has {players} players"
+    if (given := GameConfig.of(config).num_players) not in (None, players):
+        detail = f"num_players is {shown(given)}, but {name} has {players} players"
         raise RequestError("conflict", f"{detail}; leave num_players out, or give {game} as board_type")
     variant = GameConfig.fields(board_type=game_catalog.board_type_of(tables, game), num_players=players)
     return dict(sorted((config | variant).items()))
@@ -179,7 +179,7 @@ def split_variant(tables: Tables, config: dict[str, Any]) -> dict[str, Any]:
 
 def with_game(tables: Tables | None, config: dict[str, Any], work_types: Iterable[str]) -> dict[str, Any]:
     """Like ``split_variant``, for the config of work. A name that may belong to a worker's own executor stays."""
-    name = config.get("board_type")
+    name = GameConfig.of(config).board_type
     if tables is None or type(name) is not str or not VARIANT.fullmatch(name):
         return game_catalog.with_board(tables, config)
     stages = STAGE_TYPES.intersection(WORK_TYPE_ALIASES.get(work_type, work_type) for work_type in work_types)

@@ -185,7 +185,7 @@ def plan(task: Task, note: Note) -> Result:
             note(f"warning: {unread.warning(name, item.stage, role)}")
     # An engine has the seed of its first item.
     seed = SelfplayResult.of(result).seed if item.stage.continuous else item.seed
-    result |= {"board_type": game.board_type, "num_players": players}
+    result |= GameConfig.fields(board_type=game.board_type, num_players=players)
     return stored(result | StageResult.fields(seed=seed), note)
 
 
@@ -629,13 +629,13 @@ def _tournament(item: _Item[MatchConfig]) -> Result:
         result |= MatchResult.fields(points=winners_share([counts.wins or 0, counts.losses or 0]))
     else:
         raise ArgumentError(f"a tournament of {len(names)} players needs {{agents}} in match.command of {FILE_NAME}")
-    return result | {"seats": names, "match": item.config.match or 0}
+    return result | MatchConfig.fields(seats=names, match=item.config.match or 0)
 
 
 def _cmaes(item: _Item[FitnessConfig]) -> Result:
     options = {"options": _text(item.config.options)} if "options" in item.stage.placeholders else {}
     run = yield from item.call({"weights": _text(item.config.weights), **options})
-    return run.fitness() | {"candidate": item.config.candidate or 0}
+    return run.fitness() | FitnessConfig.fields(candidate=item.config.candidate or 0)
 
 
 _RUNNERS: Final[Mapping[str, tuple[type[GameConfig], Callable[[_Item[Any]], Result]]]] = {

@@ -219,10 +219,11 @@ class ContinuousProgram(Program):
             result = fill_item(files, self.context.output, self.context.run)
             if fault is not None and not keeps_games:
                 return engine.explain(fault)
-            if not self._is_report and not result["games"]:
+            games = SelfplayResult.of(result).games or 0
+            if not self._is_report and not games:
                 self.has_given_way = bool(self._why_stopped) and fault is None
                 raise ProgramFailed("selfplay was stopped before it announced a game")
-            return self._conclude(facts | result | self._unplayed(result["games"]))
+            return self._conclude(facts | result | self._unplayed(games))
 
         await self._follow_plan(finish, may_block=True)
         return engine.exit_code or 0
@@ -393,7 +394,7 @@ class ContinuousProgram(Program):
     def _conclude(self, result: dict[str, Any]) -> Finished | AttemptFailure:
         """Give the result to the plan, which ends with it. Blocks on the disk."""
         assert self._steps is not None and isinstance(self._command, Command)
-        is_checked = self.context.checks_inputs and result["games"]
+        is_checked = self.context.checks_inputs and SelfplayResult.of(result).games
         opened = self._watcher(self._command).verdicts(self._command.inputs) if is_checked else {}
         try:
             self._steps.send(Output(result, "", opened=opened))

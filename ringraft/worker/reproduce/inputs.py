@@ -17,7 +17,7 @@ from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.manifest import TOTALS
 from ringraft.items.endings import ArgumentError
 from ringraft.items.invocation import NotedInputs
-from ringraft.payloads.games import GameConfig
+from ringraft.payloads.games import GameConfig, SelfplayResult
 from ringraft.responses.training import Dataset
 from ringraft.responses.work import AttemptRow, WorkItem
 from ringraft.worker.attempt.given import FILLED_FIELDS, AttemptInputs
@@ -56,7 +56,7 @@ class Original:
         result = self.item["result"]
         if self.attempt is not None and self.attempt["outcome"] in ("failed", "timeout"):
             return self.earlier_games
-        if isinstance(result, dict) and "engine" in result and result.get("warning"):
+        if isinstance(result, dict) and "engine" in result and SelfplayResult.of(result).warning:
             return self.earlier_games + int(result["games"])
         return 0
 

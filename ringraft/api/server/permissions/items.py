@@ -11,6 +11,7 @@ from ringraft.auth.effects import Effect
 from ringraft.games.builds import sources_of
 from ringraft.games.loop_settings import SETTINGS, fields_where
 from ringraft.games.loop_traits import Guard
+from ringraft.payloads.plans import PlanConfig
 from ringraft.state.model import RUN_TYPE, NewItem
 from ringraft.state.payloads import hashes_of, unpacked_map
 from ringraft.state.tables import Tables
@@ -51,10 +52,10 @@ def acts_of_item(tables: Tables, new: NewItem, trained: bytes | None = None) -> 
         return
     for name, source in _sources(config):
         yield Act(effects.BUILD, f"{name} from {source}")
-    if new.work_type == TRAINING or (new.work_type == PLAN_TYPE and _may_promote(config)):
+    if new.work_type == TRAINING or (new.work_type == PLAN_TYPE and _may_promote(PlanConfig.of(config))):
         if new.class_key:
             yield Act(effects.TRAIN, f"{new.work_type} of {key_of(new)} {shown_settings(config)}")
-    if new.work_type == PLAN_TYPE and config.get("planner") == "loop":
+    if new.work_type == PLAN_TYPE and PlanConfig.of(config).planner == "loop":
         yield from acts_of_loop(tables, config, before={})
     else:
         yield from _acts_of_models(tables, config, {trained})
@@ -100,8 +101,8 @@ def _sources(value: Any) -> Iterator[tuple[str, str]]:
             yield from _sources(part)
 
 
-def _may_promote(config: Mapping[str, Any]) -> bool:
-    return config.get("planner") not in MEASURING_PLANNERS or bool(config.get("promote"))
+def _may_promote(plan: PlanConfig) -> bool:
+    return plan.planner not in MEASURING_PLANNERS or bool(plan.promote)
 
 
 def _is_of_a_run(tables: Tables, model: bytes) -> bool:

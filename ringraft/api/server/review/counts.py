@@ -12,7 +12,7 @@ from typing import Any, Final
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.work_types import DEFAULT_GAMES
-from ringraft.payloads.games import MatchResult, SelfplayResult
+from ringraft.payloads.games import GameConfig, MatchResult, SelfplayResult
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
@@ -41,7 +41,7 @@ def is_counted(tables: Tables, item: Item) -> bool:
 def games_asked(tables: Tables, item: Item, *, is_stranger: bool) -> int | None:
     """The most games that count. Without ``num_games``, or in continuous self-play, only a stranger has a limit."""
     new = item.spec.new
-    asked = unpacked_map(new.config).get("num_games")
+    asked = GameConfig.of(unpacked_map(new.config)).num_games
     if is_continuous(tables, item):
         return max(GAMES_MAX, asked if type(asked) is int else 0) if is_stranger else None
     if type(asked) is int:
@@ -111,8 +111,9 @@ def _scaled(outcomes: dict[str, int], played: int, asked: int) -> dict[str, int]
 def result_faults(tables: Tables, item: Item, result: Result) -> list[Fault]:
     """What a stranger's result says about agents or points that its item cannot have given."""
     new = item.spec.new
-    if new.work_type == "tournament" and new.game is not None and isinstance(points := result.get("points"), list):
-        if not all(type(each) in (int, float) and 0 <= each <= 1 for each in points):
+    if new.work_type == "tournament" and new.game is not None:
+        points = MatchResult.of(result).points
+        if isinstance(points, list) and not all(type(each) in (int, float) and 0 <= each <= 1 for each in points):
             return [Fault("/result/points", f"is {shown(points)}; give each seat its share of one point")]
     if new.work_type != "evaluation" or not new.class_key:
         return []

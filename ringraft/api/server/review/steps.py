@@ -14,6 +14,7 @@ from ringraft.data import whole_files
 from ringraft.data.store import SHA256
 from ringraft.items.endings import ArgumentError, Outcome, completion
 from ringraft.items.payload import NotStorable
+from ringraft.payloads.plans import PlanConfig
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import Item
@@ -26,7 +27,7 @@ from ringraft.training.planners.steps import OPTIMISER_BYTES_MAX, OPTIMISER_FIEL
 
 def is_computed_here(new: NewItem) -> bool:
     """Whether the item is a step that this voter can compute. A CMA-ES search needs an optional library."""
-    is_search = new.work_type == PLAN_TYPE and unpacked_map(new.config).get("planner") == "cmaes"
+    is_search = new.work_type == PLAN_TYPE and PlanConfig.of(unpacked_map(new.config)).planner == "cmaes"
     return missing_extra("selfplay", "cmaes") is None if is_search else is_voters_step(new)
 
 

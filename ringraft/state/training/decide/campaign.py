@@ -12,6 +12,7 @@ from typing import Any
 import msgpack
 
 from ringraft.bounds import SHARE_MAX, UNITS_MAX, WINDOW_MAX
+from ringraft.payloads.games import MatchConfig, MatchResult
 from ringraft.state.legacy.campaigns import CAMPAIGN_FIXES_SINCE
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected, WorkState
@@ -449,7 +450,7 @@ def _with_due_outcomes(tables: TrainingTables, tally: TallyRecord) -> TallyRecor
 
 def _outcome_of(tables: TrainingTables, item: Item, units: int) -> MatchOutcome:
     """All games of an item that did not complete are void."""
-    asked = unpacked_map(item.spec.new.config).get("num_games")
+    asked = MatchConfig.of(unpacked_map(item.spec.new.config)).num_games
     if item.state is not WorkState.COMPLETED or item.end is None:
         return MatchOutcome(item.spec.seq, void=void_games({}, 0, asked) or units)
     result = _result_of(item)
@@ -459,7 +460,7 @@ def _outcome_of(tables: TrainingTables, item: Item, units: int) -> MatchOutcome:
         node_id="" if item.grant is None else item.grant.node_id.lower(),
         wall_ms=item.end.wall_ms,
         counts=(wins, draws, losses),
-        shared=read_shared(result.get("shared"), draws) or (),
+        shared=read_shared(MatchResult.of(result).shared, draws) or (),
         void=void_games(result, wins + draws + losses, asked),
     )
     if tables.version < TESTS_SINCE:

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
+from ringraft.payloads.games import ModelConfig, TrainingConfig
+from ringraft.payloads.plans import PlanConfig
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.decide.control import key_lifetime
@@ -82,14 +84,15 @@ class Choice:
         tables = self._tables
         for item in in_flight(tables, self._key):
             config, loop = unpacked_map(item.spec.new.config), loops.loop_of(tables, item)
+            plan = PlanConfig.of(config)
             if item.spec.new.work_type == TRAINING:
-                is_judged = bool(trainer_of(tables, item)) or config.get("judge") is not None
+                is_judged = bool(trainer_of(tables, item)) or TrainingConfig.of(config).judge is not None
                 if is_rollback or is_judged:
                     self._cancel(item)
             elif loop is not None and loop.step == item.spec.id:
                 self._repeat(item)
                 self._cancel_matches(item)
-            elif config.get("promote") and (is_rollback or self._is_overruled(_model_in(config, "candidate"))):
+            elif plan.promote and (is_rollback or self._is_overruled(_model_of(plan.candidate))):
                 self._cancel(item)
                 self._cancel_matches(item)
         for name, loop in tables.loops.items():
@@ -105,7 +108,7 @@ class Choice:
     def stop_playing(self, is_unwanted: Callable[[Item, bytes], bool]) -> None:
         """Cancel the self-play of the key's loops and campaigns for which ``is_unwanted(item, its model)`` holds."""
         for item in sorted(self._playing(), key=lambda one: one.spec.seq):
-            if is_unwanted(item, _model_in(unpacked_map(item.spec.new.config), "model")):
+            if is_unwanted(item, _model_of(ModelConfig.of(unpacked_map(item.spec.new.config)).model)):
                 self._cancel(item)
 
     def stop_milestone(self, is_unwanted: Callable[[bytes], bool]) -> None:
@@ -156,5 +159,5 @@ class Choice:
             self.items[step.spec.id] = step._replace(grant=grant._replace(verdict="superseded"))
 
 
-def _model_in(config: dict[str, Any], name: str) -> bytes:
-    return sha256_of(str(config.get(name)).partition("@")[0]) or b""
+def _model_of(agent: object) -> bytes:
+    return sha256_of(str(agent).partition("@")[0]) or b""

@@ -19,6 +19,7 @@ from ringraft.bounds import (
     ORIGIN_CHARS_MAX,
     STATE_FILES_MAX,
 )
+from ringraft.payloads.games import ModelConfig, SelfplayResult
 from ringraft.run_key import RunKey
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, NewItem, Rejected
 from ringraft.state.payloads import SHA256_BYTES, sha256_of, unpacked, unpacked_map
@@ -82,7 +83,7 @@ def with_played(tables: TrainingTables, item: Item, end: End, at: EntryContext) 
 
 
 def _played(new: NewItem, origin: Origin, result: Any, files: Sequence[tuple[bytes, int]], at: EntryContext) -> Played:
-    rows = result.get("rows") if isinstance(result, dict) else None
+    rows = SelfplayResult.of(result).rows
     return Played(
         at.wall_ms,
         min(COUNT_MAX, games_played(result, unpacked(new.config))),
@@ -101,7 +102,8 @@ def _origin(tables: TrainingTables, item: Item) -> Origin:
     new, grant = item.spec.new, item.grant
     assert grant is not None
     config, best = unpacked_map(new.config), tables.configs.get(key_of(new))
-    model = sha256_of(str(config.get("model")).partition("@")[0]) or b""
+    given = ModelConfig.of(config)
+    model = sha256_of(str(given.model).partition("@")[0]) or b""
     is_made_at_claim = tables.version >= LAG_SINCE and item.spec.campaign is not None and not item.history
     if "model" not in config and new.game is not None and best is not None and not is_made_at_claim:
         # The worker of a registered game reads the best model when it gets the item, unless that was just created.
@@ -111,12 +113,11 @@ def _origin(tables: TrainingTables, item: Item) -> Origin:
         model = next((one for until_ms, one in replaced if until_ms > granted_ms), best.model)
     generation = _generation(tables, new, model)
     version = None if new.game is None else new.game[1]
-    return Origin(item.spec.work_id, grant.node_id, model, generation, version, _opponent(tables, item, config))
+    return Origin(item.spec.work_id, grant.node_id, model, generation, version, _opponent(tables, item, given.opponent))
 
 
-def _opponent(tables: TrainingTables, item: Item, config: dict[str, Any]) -> str:
+def _opponent(tables: TrainingTables, item: Item, opponent: object) -> str:
     """Outside a league, a declared executor may give the field any meaning."""
-    opponent = config.get("opponent")
     if tables.version < LEAGUES_SINCE or not isinstance(opponent, str):
         return ""
     is_known = item.spec.new.game is not None or loop_id_of(tables, item) in tables.leagues

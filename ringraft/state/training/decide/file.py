@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.bounds import PIN_NOTE_CHARS_MAX
+from ringraft.payloads.games import TrainingConfig
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import SHA256_BYTES, sha256_of, unpacked, unpacked_map
 from ringraft.state.queue.decide.control import key_lifetime
@@ -155,7 +156,7 @@ def with_model(
     tables: TrainingTables, item: Item, model: bytes, at: EntryContext
 ) -> dict[RecordId, LineageRecord | None]:
     """Append a training's model to its variant's model history."""
-    given = unpacked_map(item.spec.new.config).get("files")
+    given = TrainingConfig.of(unpacked_map(item.spec.new.config)).files
     files = [sha256_of(name) for name in given[:SET_FILES_MAX]] if isinstance(given, list) else []
     return with_models(tables, key_of(item.spec.new), (model,), tuple(filter(None, files)), at)
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from ringraft.payloads.games import TrainingConfig, TrainingResult
 from ringraft.run_key import RunKey
 from ringraft.state.legacy.kept_states import worth_keeping
 from ringraft.state.model import Done, Rejected
@@ -141,7 +142,8 @@ def with_trained(
         ledger.ancestry = _with_mixing(tables, ledger.ancestry, item, end)
     if model is None:
         return ledger.records()
-    given = sha256_of(unpacked_map(end.result).get("from_model")) or sha256_of(unpacked_map(new.config).get("model"))
+    result, config = TrainingResult.of(unpacked_map(end.result)), TrainingConfig.of(unpacked_map(new.config))
+    given = sha256_of(result.from_model) or sha256_of(config.model)
     # A state without a generation was imported, or left by a training that gave no model. ``line_of`` takes it for
     # a state of the given model, and the window was chosen by that.
     if resumes and (ledger.ancestry.state_of or tables.version < USABLE_SINCE):

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.bounds import COUNT_MAX
+from ringraft.payloads.games import MatchConfig, ModelConfig
 from ringraft.state.legacy import errors
 from ringraft.state.model import FailureCause
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
@@ -134,11 +135,12 @@ def _inputs(tables: TrainingTables, item: Item) -> dict[str, bool]:
     if new.work_type == TRAINING:
         return {"games": True}
     config = unpacked_map(new.config)
-    agents = {"candidate": config.get("candidate"), "opponent": config.get("opponent")}
+    match, play = MatchConfig.of(config), ModelConfig.of(config)
+    agents: dict[str, object] = {"candidate": match.candidate, "opponent": match.opponent}
     if new.work_type == GAMES:
-        agents = {"model": config.get("model")}
-        if tables.version >= LEAGUES_SINCE and config.get("opponent") not in (None, config.get("model")):
-            agents[LEAGUE_OPPONENT] = config["opponent"]
+        agents = {"model": play.model}
+        if tables.version >= LEAGUES_SINCE and play.opponent not in (None, play.model):
+            agents[LEAGUE_OPPONENT] = play.opponent
     files = {name: sha256_of(str(agent).partition("@")[0]) for name, agent in agents.items()}
     return {name: file is not None and list(files.values()).count(file) == 1 for name, file in files.items()}
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.bounds import OPPONENT_CHARS_MAX
+from ringraft.payloads.games import MatchConfig, ModelConfig
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.decision import Decision, EntryContext, decides
@@ -46,7 +47,7 @@ def with_failure(record: LeagueRecord, item: Item, failure: Failures) -> LeagueR
 
 def with_completion(record: LeagueRecord, item: Item) -> LeagueRecord:
     """Clear the fault of a completed item's opponent, and count the item as a proof against the other members."""
-    opponent = unpacked_map(item.spec.new.config).get("opponent")
+    opponent = ModelConfig.of(unpacked_map(item.spec.new.config)).opponent
     faults = []
     for fault in record.faults:
         is_alike = fault.work_type == item.spec.new.work_type and fault.newest.game_version == loops.version_of(item)
@@ -62,20 +63,20 @@ def with_completion(record: LeagueRecord, item: Item) -> LeagueRecord:
 def with_match(tables: TrainingTables, record: LeagueRecord, match: Item, result: dict[str, Any]) -> LeagueRecord:
     """Count a completed item of the loop's rating games."""
     key, config = key_of(match.spec.new), unpacked_map(match.spec.new.config)
-    opponent = config.get("opponent")
-    if not isinstance(opponent, str) or opponent == config.get("candidate"):
+    played = ModelConfig.of(config)  # Unlike a MatchConfig, it tells an empty opponent from none.
+    if not isinstance(played.opponent, str) or played.opponent == config.get("candidate"):
         return record
-    if tables.version >= TREND_MATCHES_SINCE and _is_of_rejected_model(tables, key, config):
+    if tables.version >= TREND_MATCHES_SINCE and _is_of_rejected_model(tables, key, MatchConfig.of(config)):
         return record
-    return _with_games(tables, record, key, config, result, loops.generation_of(tables, match))
+    return _with_games(tables, record, key, played, result, loops.generation_of(tables, match))
 
 
 def with_training_games(
     tables: TrainingTables, record: LeagueRecord, item: Item, result: dict[str, Any]
 ) -> LeagueRecord:
     """Count the games of a completed self-play or training against a member, if its result has their counts."""
-    key, config = key_of(item.spec.new), unpacked_map(item.spec.new.config)
-    opponent, model = config.get("opponent"), config.get("model")
+    key, config = key_of(item.spec.new), ModelConfig.of(unpacked_map(item.spec.new.config))
+    opponent, model = config.opponent, config.model
     if tables.version < league.TRAINING_GAMES_SINCE or not isinstance(opponent, str) or opponent == model:
         return record
     generation = generations.number_of(tables, key, sha256_of(model) or b"")
@@ -83,32 +84,27 @@ def with_training_games(
 
 
 def _with_games(
-    tables: TrainingTables,
-    record: LeagueRecord,
-    key: str,
-    config: dict[str, Any],
-    result: dict[str, Any],
-    generation: int,
+    tables: TrainingTables, record: LeagueRecord, key: str, config: ModelConfig, result: dict[str, Any], generation: int
 ) -> LeagueRecord:
     """Add the games in ``result`` to the score of ``generation`` against the config's opponent."""
-    players = config.get("num_players")
+    players = config.num_players
     if type(players) is not int or players not in SHARERS:
         return record
     score = league.score_of(result, generation, players)
     if score is None:
         return record
     rivalries = record.rivalries
-    for name in _rivals_of(tables, key, record.league, config["opponent"][:OPPONENT_CHARS_MAX]):
+    for name in _rivals_of(tables, key, record.league, str(config.opponent)[:OPPONENT_CHARS_MAX]):
         rivalries = league.with_score(rivalries, name, score)
     return replace(record, rivalries=rivalries)
 
 
-def _is_of_rejected_model(tables: TrainingTables, key: str, config: dict[str, Any]) -> bool:
+def _is_of_rejected_model(tables: TrainingTables, key: str, config: MatchConfig) -> bool:
     """A rejected model plays models of its run too, but a member's score is that of the best models against it."""
     best = tables.configs.get(key)
-    if best is None or not generations.number_of(tables, key, sha256_of(config["opponent"]) or b""):
+    if best is None or not generations.number_of(tables, key, sha256_of(config.opponent) or b""):
         return False
-    candidate = sha256_of(config.get("candidate"))
+    candidate = sha256_of(config.candidate)
     return candidate != best.model and candidate not in best.former
 
 

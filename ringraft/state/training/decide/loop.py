@@ -169,7 +169,7 @@ class LoopChanges:
         for item in items:
             spec = item.spec
             config = unpacked_map(spec.new.config) if item.end is None and loops.is_step(tables, item) else {}
-            if config.get("planner") == "loop":
+            if PlanConfig.of(config).planner == "loop":
                 settings = msgpack.packb({key: config[key] for key in config if key not in ("history", "files")})
                 made = (loop_id, spec.new.class_key, spec.new.experiment, settings, spec.created_wall_ms, at.wall_ms)
                 return cls.new(tables, at, LoopRecord(*made, by=spec.submitter, step=spec.id))

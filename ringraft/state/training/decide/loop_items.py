@@ -12,17 +12,10 @@ from typing import Any
 import msgpack
 
 from ringraft.bounds import COUNT_MAX
+from ringraft.payloads.plans import PlanResult
 from ringraft.responses.ratings import Interval, MatchPoints
 from ringraft.responses.training import LoopGeneration
-from ringraft.state.model import (
-    ASSIGNED,
-    COMPLETED,
-    OPTIONAL_MATCHES,
-    RUNNING,
-    Done,
-    Purpose,
-    WorkState,
-)
+from ringraft.state.model import ASSIGNED, COMPLETED, OPTIONAL_MATCHES, RUNNING, Done, Purpose, WorkState
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent
 from ringraft.state.queue.records import Item
@@ -219,12 +212,12 @@ class LoopHook(LoopChanges):
             return
         if step.state is WorkState.CANCELLED:
             self.end(CANCELLED, step.error or "")
-        elif result.get("state") == "done":
+        elif (report := PlanResult.of(result)).state == "done":
             self.end(DONE)
         else:
             self.record = replace(self.record, step_config=step.spec.new.config)
-            why = _text(result, "why") or step.error or "a step ended without a result"
-            self.end(FAILED, why, _text(result, "failed_item") or step.spec.work_id, _text(result, "failed_error"))
+            why = _text(report.why) or step.error or "a step ended without a result"
+            self.end(FAILED, why, _text(report.failed_item) or step.spec.work_id, _text(report.failed_error))
 
     def _played(self, item: Item) -> None:
         """Count the failures of a campaign's self-play, except those of a machine that fails alone."""
@@ -284,18 +277,18 @@ class LoopHook(LoopChanges):
         is_promoted = "promote" in result
         best = self._tables.configs.get(self.record.key)
         against, played = None, None
-        if _text(match, "opponent") not in ("", entry["model"]) and _number(match, "games"):
-            against, played = _text(match, "opponent"), self._read_match(match)
+        if _text(match.get("opponent")) not in ("", entry["model"]) and _number(match, "games"):
+            against, played = _text(match.get("opponent")), self._read_match(match)
         elif not is_promoted and best is not None and best.model.hex() == entry["model"]:
             against = entry["model"]
         enter_gate(entry, against, played, errors=_number(result, "errors"), is_promoted=is_promoted)
-        self._report(history=history, warning=_text(result, "warning") or None)
+        self._report(history=history, warning=_text(result.get("warning")) or None)
         self.record = replace(self.record, gates=max(0, self.record.gates - 1))
         self.emit("LOOP_GENERATION", generation=number, model=entry["model"], promoted=entry["promoted"])
-        if result.get("state") == "done":
+        if (report := PlanResult.of(result)).state == "done":
             self.record = replace(self.record, failures=0, failed_tries=None, has_opening=False, avoided="")
         elif item.state is not WorkState.CANCELLED:
-            self._count_try(Purpose.GATE, item, _text(result, "why") or item.error or "", _text(result, "failed_item"))
+            self._count_try(Purpose.GATE, item, _text(report.why) or item.error or "", _text(report.failed_item))
 
     def _read_match(self, match: dict[str, Any]) -> GateMatch:
         """``match`` is from a gauntlet's result, which a worker may have written."""
@@ -338,8 +331,7 @@ class LoopHook(LoopChanges):
         )
 
 
-def _text(result: dict[str, Any], name: str) -> str:
-    value = result.get(name)
+def _text(value: object) -> str:
     return value[:WHY_CHARS_MAX] if isinstance(value, str) else ""
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ringraft.payloads.games import MatchConfig
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.queue.decision import RecordId
 from ringraft.state.queue.records import End, Item
@@ -78,13 +79,13 @@ def with_match(tables: TrainingTables, item: Item, end: End) -> Records:
     """Sample a completed match for the generation of its candidate."""
     if not is_match(tables, item):
         return {}
-    config = unpacked_map(item.spec.new.config)
-    model = sha256_of(str(config.get("candidate")).partition("@")[0])
+    config = MatchConfig.of(unpacked_map(item.spec.new.config))
+    model = sha256_of(str(config.candidate).partition("@")[0])
     number = generations.number_of(tables, key_of(item.spec.new), model or b"")
     if not number:
         return {}
-    opponent = config.get("opponent")
-    return _with_sampled(tables, number, item, end, data=set(), opponent=opponent if isinstance(opponent, str) else "")
+    opponent = config.opponent if isinstance(config.opponent, str) else ""
+    return _with_sampled(tables, number, item, end, data=set(), opponent=opponent)
 
 
 def _with_sampled(
