@@ -7,10 +7,12 @@ import pytest
 
 import ringraft
 from ringraft.api.server.review import counts
+from ringraft.api.work.campaigns import UNIT
 from ringraft.duties.file_references import STAGE_INPUTS
 from ringraft.games import arguments, builds, faults, manifest, points
 from ringraft.items import run_config
 from ringraft.payloads import games, job, plans
+from ringraft.state.training import continuous
 from ringraft.state.training.match_counts import COUNTS
 from ringraft.training.catalog import FUNCTIONS
 from ringraft.training.planners import cmaes, gauntlet, loop, spsa, tournament
@@ -24,7 +26,10 @@ CONFIGS = {
 RESULTS = (games.SelfplayResult, games.TrainingResult, games.MatchResult, games.FitnessResult)
 REPEATED = {"board_type", "num_players", "files_missing", "seats", "match"}
 """The fields of its config that a result repeats."""
-OF_PLANNERS = "choices first_generation from games_from generation keep_settings plan played promoted"
+OF_OTHER_CONFIGS = (
+    "_excluded_nodes choices first_generation from games_from gate generation keep_settings plan played promoted "
+    "requires_gpu resumed settings"
+)
 OF_OTHER_RESULTS = (
     "agents cancel code counts decision generation key ok opponents passed passes promote sha256 unread_inputs "
     "window_share"
@@ -62,7 +67,7 @@ def test_a_stage_s_schema_has_the_fields_of_its_config(payload, unread, not_give
     assert fields_of(payload) - schemas_of(payload) == set(not_given.split())
 
 
-def test_the_schemas_of_plans_and_builds_have_the_fields_of_their_configs():
+def test_the_schemas_of_plans_have_the_fields_of_their_config():
     given = {name for planner in (cmaes, gauntlet, loop, spsa, tournament) for name in planner.BODY.fields}
     assert fields_of(plans.PlanConfig) - given == {
         "planner",
@@ -73,6 +78,9 @@ def test_the_schemas_of_plans_and_builds_have_the_fields_of_their_configs():
         "baselines",
         "sides",
     }
+
+
+def test_the_schema_of_a_build_has_the_fields_of_its_config():
     assert fields_of(games.BuildConfig) <= arguments.PLAN_BUILDS.type.of.fields.keys()
 
 
@@ -83,7 +91,8 @@ def test_the_schemas_of_plans_and_builds_have_the_fields_of_their_configs():
         (arguments.MODEL_FIELDS, [games.ModelConfig, games.MatchConfig, plans.PlanConfig]),
         (STAGE_INPUTS, [games.TrainingConfig, games.MatchConfig]),
         ((builds.FIELD, *faults.SIDES), [games.MatchConfig]),
-        (GAME_KEYS, [plans.PlanConfig]),
+        ((builds.FIELD, *GAME_KEYS), [plans.PlanConfig]),
+        ((UNIT, *continuous._OF_ONE_ITEM), [games.SelfplayConfig]),
         (run_config.CODE_FIELDS, [job.JobConfig]),
         ((*COUNTS, *counts.OUTCOMES, faults.FIELD, points.FIELD, manifest.CLOCK_SCALE), [games.MatchResult]),
         (CONTRACT_KEYS - {"window_share", UNREAD_INPUTS, PLAYED_BY, UNPLAYED_GAMES} - REPEATED, RESULTS),
@@ -96,15 +105,20 @@ def test_a_list_of_fields_has_only_those_of_its_payloads(names, payloads):
 @pytest.mark.parametrize(
     ("variable", "payloads", "others"),
     [
-        ("config", [*CONFIGS.values(), games.RecordedConfig, job.JobConfig, plans.PlanConfig], OF_PLANNERS),
+        ("config", [*CONFIGS.values(), games.RecordedConfig, job.JobConfig, plans.PlanConfig], OF_OTHER_CONFIGS),
         ("result", [*RESULTS, plans.PlanResult], OF_OTHER_RESULTS),
+        ("build", [games.BuildConfig], "bench bench_line files git"),
     ],
 )
-def test_a_string_key_of_a_config_or_a_result_is_a_field_of_one(variable, payloads, others):
+def test_a_string_key_of_a_payload_is_one_of_its_fields(variable, payloads, others):
     """``of`` cannot tell an absent field from a null, so such code uses the map. ``others`` are in no payload."""
-    use = re.compile(rf'\b{variable}(?:"\]|\))?(?:\.get\(|\.pop\(|\[)"(\w+)"|"(\w+)" (?:not )?in [\w.]*\b{variable}\b')
+    use = re.compile(
+        rf'\b{variable}(?:"\]|\))?(?:\.get\(|\.pop\(|\[| \|=? \{{)"(\w+)"|"(\w+)" (?:not )?in [\w.]*\b{variable}\b'
+    )
     allowed, root = fields_of(*payloads) | set(others.split()), Path(ringraft.__file__).parent
-    packages = ("api", "games", "items", "scheduling", "state", "training", "worker")
+    packages = ["api", "client", "games", "items", "scheduling", "state", "training", "worker"]
+    if variable != "result":  # A command's result is a response of the API.
+        packages.append("cli")
     unknown = [
         f"{path.relative_to(root)}: {match[0]}"
         for package in packages
