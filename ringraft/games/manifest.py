@@ -859,13 +859,13 @@ def _function_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         for other, why in _NOT_BESIDE_FUNCTION.items():
             if other in stage:
                 yield f"{name}.{other}", f"is not for a stage with a function, {why}; remove one of them"
-        function, known = stage["function"], FUNCTION_PARAMETERS[name]
-        for unknown in sorted((_named_placeholders(stage) or set()).difference(known))[:FAULTS_MAX]:
+        function, parameters = stage["function"], FUNCTION_PARAMETERS[name]
+        for unknown in sorted((_named_placeholders(stage) or set()).difference(parameters))[:FAULTS_MAX]:
             fault = f"{function.name} in {function.file} has the unknown parameter {shown(unknown)}"
-            fix = f"; did you mean {near}?" if (near := nearest(unknown, known)) else ""
+            fix = f"; did you mean {near}?" if (near := nearest(unknown, parameters)) else ""
             if unknown in _map_at(game, "params"):
                 fix = f'; read it as params["{unknown}"]'
-            yield f"{name}.function", f"{fault}; {name} has {', '.join(known)}{fix}"
+            yield f"{name}.function", f"{fault}; {name} has {', '.join(parameters)}{fix}"
 
 
 def _board_params(game: Mapping[str, Any]) -> dict[str, str]:
@@ -1021,7 +1021,7 @@ def _command_faults(stage: str, fields: Mapping[str, Any], params: Collection[st
     except ValueError as error:
         yield str(error)
         return
-    known = (*PLACEHOLDERS[stage], *(f"params.{name}" for name in params))
+    allowed = (*PLACEHOLDERS[stage], *(f"params.{name}" for name in params))
     unknown: dict[str, None] = {}
     for argument in command:
         try:
@@ -1030,7 +1030,7 @@ def _command_faults(stage: str, fields: Mapping[str, Any], params: Collection[st
             yield str(error)
             continue
         for name in names:
-            if name not in known:
+            if name not in allowed:
                 unknown[name] = None
             elif name in ("options", *OF_BUILDS) and fields.get("warm") is True:
                 yield f"{{{name}}} is not for a warm command; remove 'warm: true'"
@@ -1044,7 +1044,7 @@ def _command_faults(stage: str, fields: Mapping[str, Any], params: Collection[st
                 fix = "write it as a separate argument"
                 yield f"{{{name}}} expands to several arguments, so it cannot be part of {shown(argument)}; {fix}"
     for name in list(unknown)[:FAULTS_MAX]:
-        yield f"unknown placeholder {{{name[:64]}}}; {_placeholder_fix(stage, name, known)}"
+        yield f"unknown placeholder {{{name[:64]}}}; {_placeholder_fix(stage, name, allowed)}"
     if commands.PLACEHOLDER.search(command[0].replace("{{", "")):
         # A submitter sets the values, and must not be able to choose the program.
         yield f"the program {shown(command[0])} has a placeholder; only arguments may have placeholders"
@@ -1070,15 +1070,15 @@ def _argument(value: Value) -> str:
     raise ValueError(f"YAML reads one argument as {shown(value)}; put it in quotes")
 
 
-def _placeholder_fix(stage: str, name: str, known: Sequence[str]) -> str:
+def _placeholder_fix(stage: str, name: str, allowed: Sequence[str]) -> str:
     listed = f"{stage} has {', '.join(f'{{{each}}}' for each in PLACEHOLDERS[stage])} and {{params.NAME}}"
     if others := [other for other, names in PLACEHOLDERS.items() if name in names]:
         return f"it belongs to {' and '.join(others)}; {listed}"
-    if f"params.{name}" in known:
+    if f"params.{name}" in allowed:
         return f"did you mean {{params.{name}}}?"
     if name.startswith("params."):
-        names = [each.removeprefix("params.") for each in known if each.startswith("params.")]
+        names = [each.removeprefix("params.") for each in allowed if each.startswith("params.")]
         near = nearest(name.removeprefix("params."), names)
         return f"did you mean {{params.{near}}}?" if near else "declare the parameter with a default under params"
-    near = nearest(name.lower(), known)
+    near = nearest(name.lower(), allowed)
     return f"did you mean {{{near}}}?" if near else f"{listed}; write {{{{ and }}}} for literal braces"

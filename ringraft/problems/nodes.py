@@ -242,21 +242,22 @@ def unused_gpus(
 
     While most leased GPUs are in use, one of ``loop_items`` that leaves its GPU idle hangs, which has its own cure.
     """
-    found = [(one, gpu) for one in machines if one.is_up for gpu in one.gpus if is_unused(gpu, settings)]
-    if not found:
+    gpus = [(machine, gpu) for machine in machines if machine.is_up for gpu in machine.gpus]
+    unused = [(machine, gpu) for machine, gpu in gpus if is_unused(gpu, settings)]
+    if not unused:
         return
-    names = list(dict.fromkeys(one.member.node_id for one, _ in found))
-    title = f"{counted(len(found), 'GPU')} leased and not used"
+    names = list(dict.fromkeys(machine.member.node_id for machine, _ in unused))
+    title = f"{counted(len(unused), 'GPU')} leased and not used"
     cause = f"{title}, with a load below {IDLE_PERCENT} %: {listed(names)}"
-    work_id = next((work_id for _, gpu in found for work_id in gpu.work_ids), None)
+    work_id = next((work_id for _, gpu in unused for work_id in gpu.work_ids), None)
     command = "ringraft work list" if work_id is None else f"ringraft work logs {work_id}"
     fix = f"see whether the program hangs or runs on the CPU: {command}"
-    leased = sum(bool(gpu.work_ids) for one in machines if one.is_up for gpu in one.gpus)
+    leased = sum(bool(gpu.work_ids) for _, gpu in gpus)
     timed = []
-    for one, gpu in found:
-        is_hang = 2 * len(found) < leased and all(work_id.lower() in loop_items for work_id in gpu.work_ids)
-        if one.cost_per_hour and not is_hang:
-            timed.append(f"{one.member.node_id}:{gpu.index}")
+    for machine, gpu in unused:
+        is_hang = 2 * len(unused) < leased and all(work_id.lower() in loop_items for work_id in gpu.work_ids)
+        if machine.cost_per_hour and not is_hang:
+            timed.append(f"{machine.member.node_id}:{gpu.index}")
     notice = None
     if timed:
         notice = Notice("idle_gpus", title, after_s=max(0, settings.idle_s - UNUSED_S), timed=tuple(timed))
@@ -272,13 +273,13 @@ def idle_gpus(
     worker (lower-case id) makes room.
     """
     count, cost, names, holders = 0, 0.0, [], []
-    for one in machines:
-        gpus = [gpu for gpu in one.gpus if gpu.is_idle and (gpu.measures["idle_s"] or 0) >= settings.idle_s]
+    for machine in machines:
+        gpus = [gpu for gpu in machine.gpus if gpu.is_idle and (gpu.measures["idle_s"] or 0) >= settings.idle_s]
         idle = sum(not is_unused(gpu, settings) for gpu in gpus)
-        if idle and one.is_up and one.cost_per_hour and not one.member.resources.get(GPU_FAULT_KEY):
+        if idle and machine.is_up and machine.cost_per_hour and not machine.member.resources.get(GPU_FAULT_KEY):
             holders += [work_id for gpu in gpus for work_id in gpu.work_ids]
-            count, cost = count + idle, cost + one.cost_per_hour * idle / len(one.gpus)
-            names.append(one.member.node_id)
+            count, cost = count + idle, cost + machine.cost_per_hour * idle / len(machine.gpus)
+            names.append(machine.member.node_id)
     if count:
         keys = tuple(f"idle_gpus:{1 << power}" for power in range(count.bit_length()))
         span = f"{settings.idle_s / 60:.0f} minutes" if settings.idle_s >= 120 else f"{settings.idle_s:g} s"
