@@ -308,7 +308,7 @@ LOG = (
         (
             Edit(
                 "ringraft.consensus.storage.vote_floor:lost_tail",
-                "if HIGH_WATER_NAME in found.names:",
+                "if HIGH_WATER_NAME in recovered.names:",
                 "if HIGH_WATER_NAME in ():",
             ),
         ),
