@@ -14,6 +14,7 @@ RESEND_S = (0.2, 0.7)
 """The range of TCP's retransmission delay at a round-trip time of 200 ms, from fast retransmit to time-out."""
 
 
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("mode", "for_s"), [("raft", 120), *(pytest.param(mode, 3600, marks=pytest.mark.long) for mode in MODES)]
 )

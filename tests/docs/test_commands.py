@@ -127,6 +127,7 @@ class Terminal:
         """Create the scripts of ``bin/``, the installed command, and the files that the docs assume a reader has."""
         for name, module in (
             ("installed/ringraft", "ringraft"),
+            ("installed/ringraft-voter", "ringraft.cli.voter"),
             ("installed/ringraft-worker", "ringraft.cli.worker"),
             ("bin/ringraft", "ringraft"),
             ("bin/ringraft-voter", "ringraft.cli.voter"),
@@ -263,6 +264,11 @@ def test_every_command_of_a_page_works(page: str, cluster: Terminal, tmp_path: P
         check_output(terminal, page)
     finally:
         terminal.close()
+    # A page's campaign would keep the machine busy for all later pages.
+    url = f"http://127.0.0.1:{cluster.ports['8770']}"
+    for campaign in call(url, "GET", "/campaigns").ok()["items"]:
+        if campaign["state"] == "ACTIVE":
+            call(url, "POST", f"/campaigns/{campaign['campaign_id']}/cancel", {}).ok()
 
 
 @pytest.mark.long

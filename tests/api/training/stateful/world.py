@@ -14,6 +14,7 @@ from tests.api.training.stateful.advice import Reader
 from tests.api.training.stateful.cluster import Cluster, Refused, Violation, require
 from tests.api.training.stateful.fleet import Fleet
 from tests.api.training.stateful.ledger import Ledger, Loop
+from tests.waiting import HANG_S
 
 CHECKS = ("check_all_advance", "check_others_advance")
 HEALTHY_GENERATIONS = 8
@@ -182,7 +183,9 @@ class World:
 
 @asynccontextmanager
 async def new_world():
-    async with one_node() as node, ApiClient(node) as api:
+    # A request's deadline is on the real clock, which must not decide a story on a busy machine.
+    timeouts = {"http.request_timeout_s": HANG_S, "http.request_timeout_max_s": HANG_S}
+    async with one_node(**timeouts) as node, ApiClient(node) as api:
         world = World(api)
         await world.fleet.repair_machines()
         yield world
