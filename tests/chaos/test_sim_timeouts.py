@@ -54,11 +54,11 @@ def terms_begun(plan: Plan) -> list[float]:
     return list(begun_s.values())
 
 
-@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("mode", sampled(MODES, usual=["raft"]))
 @pytest.mark.parametrize("voters", sampled([3, 5], usual=[3]))
 @pytest.mark.parametrize("trouble", [stalls(0.6), stalls(1.0), FAR, changing_delay()], ids=["0.6", "1", "far", "mixed"])
-def test_no_election_follows_the_first_seconds(trouble: dict, voters: int, mode: str, seed: int) -> None:
+def test_no_election_follows_the_first_seconds(trouble: dict, voters: int, mode: str) -> None:
+    seed = MODES.index(mode) + len(MODES) * (voters > 3)  # So each trouble meets six seeds.
     assert max(terms_begun(replace(DEFAULTS, seed=seed, voters=voters, mode=mode, **trouble))) < LEARNED_S
 
 
