@@ -7,11 +7,12 @@ from typing import Any, Final
 
 from bench.month.full import FullMonth
 from bench.month.month import DAY_MS, Month
-from bench.month.truth import DAYS
+from bench.month.truth import DAYS, elo_on
 from ringraft.state.records import ACTIVE, Check, StopCause
 from ringraft.state.training import protection
 from ringraft.training.controller.safeguards import dollars_spent
 from ringraft.training.history.loops import settings_of
+from ringraft.training.ratings.decline import RISE_ELO, RISE_GENERATIONS
 
 FALL_ELO: Final = 300.0
 SOON, AT_LAST = 3, 10
@@ -31,10 +32,11 @@ BUDGET_LEFT: Final = 5.0
 Caught = dict[str, bool]
 
 
-def _until_rollback(month: Month) -> Check | None:
-    """Return the fall for which the loop went back, if it did and said so."""
+def _until_rollback(month: Month, rising_until: int = 0) -> Check | None:
+    """Return the fall for which the loop went back, if it did and said so. It must not while fallen models rise."""
     leader = month.leader
-    before, last, told = leader.loop.recovery, leader.newest + 2 * AT_LAST, len(leader.messages)
+    before, told = leader.loop.recovery, len(leader.messages)
+    last = max(leader.newest + 2 * AT_LAST, rising_until + AT_LAST)
     month.run_until(lambda: leader.loop.recovery != before or leader.newest >= last)
     if leader.loop.recovery is None or leader.loop.recovery == before:
         return None
@@ -71,12 +73,24 @@ def typing_error(month: Month) -> Caught:
 
     month.loss_elo = loss_elo
     leader.set(params=TYPO)
-    found = _until_rollback(month)
+    found = _until_rollback(month, _end_of_rise(month))
     last = leader.newest + 2 * AT_LAST
     month.run_until(lambda: leader.newest >= last)
     is_undone = found is not None and not loss_elo(settings_of(leader.loop).params or {})
     has_gained = truth.elo_of(leader.tables.configs[leader.loop.key].model.hex()) > level
     return {"a typing error": is_undone and has_gained and leader.loop.state == ACTIVE}
+
+
+def _end_of_rise(month: Month) -> int:
+    """Return the generation from which the curve is no longer *rising*. Until then the ruined models rise with it."""
+
+    def elo_of(generation: int) -> float:
+        return elo_on(DAYS * generation / month.truth.generations)
+
+    generation = month.leader.newest
+    while elo_of(generation) - elo_of(generation - RISE_GENERATIONS) >= RISE_ELO * RISE_GENERATIONS:
+        generation += 1
+    return generation
 
 
 def plateau(month: Month) -> Caught:
