@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.live.builds import LAST_RELEASE, NO_HISTORY, has_history
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.tls.authority import Authority, KeyPair
 from tests.fleet.machines import ROOT, RUN_S, Machines, make_locks, make_wheel, missing, run
@@ -24,7 +25,6 @@ pytestmark = [pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT)), pyte
 VOTERS = ["n1", "n2", "n3"]
 STEADY = {"raft": {"heartbeat_ms": 400}}
 """A stall of a busy test machine changes no leader."""
-RELEASE_0_2_0 = "d8c1ffc"
 AS_NOBODY = {"worker": {"allow_code": True, "user": "nobody"}}
 
 
@@ -181,20 +181,19 @@ def test_changed_settings_and_expired_certificates_are_named_and_put_right(start
     assert machines.pids() == before
 
 
-def release_0_2_0(directory):
+def last_release(directory):
     tree = directory / "old"
     tree.mkdir()
-    archive = ["git", "-C", str(ROOT), "archive", f"--output={tree}.tar", RELEASE_0_2_0]
-    if shutil.which("git") is None or subprocess.run(archive, capture_output=True).returncode:
-        pytest.skip("this checkout does not have the commit of release 0.2.0")
+    run("git", "-C", str(ROOT), "archive", f"--output={tree}.tar", LAST_RELEASE)
     run("tar", "-xf", f"{tree}.tar", "-C", str(tree))
     run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", cwd=tree)
     return tree, next((tree / "dist").glob("*.whl"))
 
 
-def test_a_cluster_of_0_2_0_is_updated_under_writes_and_the_last_step_is_announced(start):
+@pytest.mark.skipif(not has_history(), reason=NO_HISTORY)
+def test_a_cluster_of_the_last_release_is_updated_under_writes_and_the_last_step_is_announced(start):
     machines = start(*VOTERS, "w1")
-    tree, old_wheel = release_0_2_0(machines.directory)
+    tree, old_wheel = last_release(machines.directory)
     old, new = source(old_wheel), source(make_wheel(machines.directory, "7.0.0"))
     machines.write_hosts(VOTERS, STEADY | AS_NOBODY)
     (machines.directory / "secret").write_text("s" * 40)
@@ -216,9 +215,9 @@ def test_a_cluster_of_0_2_0_is_updated_under_writes_and_the_last_step_is_announc
         findings = json.loads(machines.ringraft("doctor", "--no-node", "--json").stdout)["findings"]
         assert [one["level"] for one in findings if one["check"] == "digest"] in (["ok"], ["warn"]), findings
 
-    cluster_id, now = get("/status")["cluster_id"], COMMAND_VERSION
+    cluster_id, now, last = get("/status")["cluster_id"], COMMAND_VERSION, COMMAND_VERSION - 1
     with writing(machines, VOTERS, "secret"):
-        for nodes, expected in (("w1,n1", [now, 6, 6]), ("n2", [now, now, 6])):
+        for nodes, expected in (("w1,n1", [now, last, last]), ("n2", [now, now, last])):
             assert "CANNOT BE UNDONE" not in succeeds(machines.fleet("update", *new, "--nodes", nodes)).stderr
             assert versions() == expected
             for leader in ("n1", "n3"):
@@ -226,14 +225,14 @@ def test_a_cluster_of_0_2_0_is_updated_under_writes_and_the_last_step_is_announc
                 assert_job_runs_without_secrets(machines)
                 assert_same_state()
         succeeds(machines.fleet("rollback", "--nodes", "n1,w1"))
-        assert versions() == [6, now, 6]
+        assert versions() == [last, now, last]
         assert_same_state()
 
         pids = machines.pids()
-        machines.write_hosts(VOTERS, STEADY | AS_NOBODY, w1={"worker": {"cache_gb": 5}})
+        machines.write_hosts(VOTERS, STEADY | AS_NOBODY, w1={"data": {"neighbours": ["/srv/other"]}})
         said = succeeds(machines.fleet("update", *new, "--dry-run")).stderr
-        assert f"CANNOT BE UNDONE: when the last voter starts, the command version rises from 6 to {now}" in said
-        assert "CANNOT BE UNDONE: on w1, 0." in said and "worker.cache_gb" in said
+        assert f"CANNOT BE UNDONE: when the last voter starts, the command version rises from {last} to {now}" in said
+        assert "CANNOT BE UNDONE: on w1, 0." in said and "data.neighbours" in said
         assert "Go on?" in at_a_terminal(machines, ["update", *common, *new], answer="n")
         assert machines.pids() == pids
         assert "CANNOT BE UNDONE" in succeeds(machines.fleet("update", *new)).stderr
@@ -243,7 +242,8 @@ def test_a_cluster_of_0_2_0_is_updated_under_writes_and_the_last_step_is_announc
         for command in (["rollback"], ["update", *old]):
             refused = outcome(machines.fleet(*command, "--json"))
             assert {host["kind"] for host in refused.values()} == {"cannot_start"}, refused
-            assert "command version 6" in refused["n1"]["detail"] and "worker.cache_gb" in refused["w1"]["detail"]
+            assert f"command version {last}" in refused["n1"]["detail"]
+            assert "data.neighbours" in refused["w1"]["detail"]
         assert machines.pids() == pids
     assert get("/status")["cluster_id"] == cluster_id
     assert "the state is the same on 3 voters" in machines.ringraft("doctor", "--no-node").stdout
