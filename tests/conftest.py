@@ -5,6 +5,7 @@ import gc
 import logging
 import multiprocessing.process
 import os
+import shutil
 import signal
 import subprocess
 from collections.abc import Generator, Iterator
@@ -168,6 +169,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.process)
         if breadth.tries_more_with_long(item):
             item.add_marker(pytest.mark.sampled)
+        if "torch_python" in item.fixturenames:
+            item.add_marker(pytest.mark.torch)
     if not config.getoption("--host"):
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("host")])
         items[:] = [item for item in items if not item.get_closest_marker("host")]
@@ -177,3 +180,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if "long" in item.keywords:
             item.add_marker(skip)
+
+
+@pytest.fixture(scope="session")
+def torch_python() -> str:
+    """The ``python3`` on PATH, as users' programs find it. The test is skipped unless that has PyTorch."""
+    python = shutil.which("python3")
+    if python is None or subprocess.run([python, "-c", "import torch"], capture_output=True).returncode:
+        pytest.skip("the python3 on PATH has no PyTorch; .ci/run frameworks provides one")
+    return python

@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
@@ -344,9 +343,8 @@ def test_each_member_of_a_gang_has_its_output_and_gets_the_checkpoint_of_rank_0(
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("torch_python")
 def test_the_pytorch_example_has_one_loss_curve_over_three_workers(jobs, queue):
-    if subprocess.run(["python3", "-c", "import torch"], capture_output=True, check=False).returncode:
-        pytest.skip("the python3 on PATH has no torch")
     settings = {"allow_code": True, "work_types": ["ringraft.run"], "checkpoint_s": 0.5}
     stopped = jobs.start_worker({}, **settings)
     command = ["python3", "resumable.py", "--steps", "150", "--save-every", "25", "--out", "{out}"]

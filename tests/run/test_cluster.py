@@ -615,7 +615,9 @@ writer.close()
 """
 
 
-@pytest.mark.parametrize("module", ["tensorboardX", pytest.param("torch.utils.tensorboard", marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "module", ["tensorboardX", pytest.param("torch.utils.tensorboard", marks=(pytest.mark.long, pytest.mark.torch))]
+)
 def test_tensorboard_scalars_are_metrics_while_the_program_runs(cluster, queue, tmp_path, module):
     python = sys.executable if module == "tensorboardX" else shutil.which("python3")
     if module != "tensorboardX" and subprocess.run([python, "-c", f"import {module}"], check=False).returncode:

@@ -88,12 +88,6 @@ def test_a_large_file_is_stored_once_and_no_program_changes_it(dev):
     dev.printed = ""
 
 
-@pytest.fixture
-def torch():
-    if subprocess.run(["python3", "-c", "import torch"], capture_output=True, check=False).returncode:
-        pytest.skip("the python3 on PATH has no torch")
-
-
 def how_to(name, *fragments):
     """The commands of a how-to page that contain all the fragments."""
     return [line for line in listed(f"docs/how-to/{name}.md") if all(fragment in line for fragment in fragments)]
@@ -147,7 +141,7 @@ def test_the_items_of_the_page_on_gpus_say_why_they_wait(dev):
     dev.check_output("gpus")
 
 
-@pytest.mark.usefixtures("torch")
+@pytest.mark.usefixtures("torch_python")
 def test_the_single_run_of_the_page_is_followed_and_downloaded(dev):
     followed, shown, logs, _ = map(dev.type, how_to("run-a-program", "first-run"))
     assert "step 200: loss" in followed.stdout and logs.stdout == followed.stdout and "COMPLETED" in shown.stdout
@@ -155,7 +149,7 @@ def test_the_single_run_of_the_page_is_followed_and_downloaded(dev):
     dev.check_output("run-a-program", "first-run")
 
 
-@pytest.mark.usefixtures("torch")
+@pytest.mark.usefixtures("torch_python")
 def test_the_sweep_of_the_tutorial_brings_back_a_model_for_each_row_and_is_compared(dev):
     [rows] = [text for text in code(TUTORIAL, "text") if text.startswith("lr,hidden")]
     (dev.directory / "mysweep").mkdir()
@@ -171,7 +165,7 @@ def test_the_sweep_of_the_tutorial_brings_back_a_model_for_each_row_and_is_compa
     dev.check_output("sweeps")
 
 
-@pytest.mark.usefixtures("torch")
+@pytest.mark.usefixtures("torch_python")
 def test_the_python_program_of_the_page_downloads_the_best_model(dev):
     [program] = code("docs/how-to/python.md", "python")
     (dev.directory / "page.py").write_text(program.replace("127.0.0.1:8770", dev.url))
@@ -180,7 +174,7 @@ def test_the_python_program_of_the_page_downloads_the_best_model(dev):
     dev.check_output("python", "SyncQueue")
 
 
-@pytest.mark.usefixtures("torch")
+@pytest.mark.usefixtures("torch_python")
 @pytest.mark.parametrize(("launcher", "size"), [("python3", 2), ("torchrun", 4)])
 def test_the_all_reduce_of_the_page_sums_over_both_workers(dev, launcher, size):
     [line] = how_to("several-machines", f"-- {launcher}")
@@ -191,7 +185,7 @@ def test_the_all_reduce_of_the_page_sums_over_both_workers(dev, launcher, size):
     dev.check_output("several-machines")
 
 
-@pytest.mark.usefixtures("torch")
+@pytest.mark.usefixtures("torch_python")
 def test_the_training_of_the_page_resumes_after_its_worker_is_killed(dev):
     _, run, show, kill, logs = how_to("checkpoints")
     dev.type(run)

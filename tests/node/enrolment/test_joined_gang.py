@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
-import subprocess
 import sys
 from contextlib import AsyncExitStack
 
@@ -55,14 +53,6 @@ async def test_the_members_meet_and_resume_from_each_others_checkpoints(cluster,
     assert [path.read_text() for path in (tmp_path / "got").rglob("made")] == [f"{INSIDE}.2 {INSIDE}.3 rank0 rank1"]
     assert "rank 1 has rank0 rank1" in cluster.cli("work", "logs", "job", "--rank", "1")
     assert await cluster.network.refused() == 0
-
-
-@pytest.fixture
-def torch_python():
-    python = shutil.which("python3") or sys.executable
-    if subprocess.run([python, "-c", "import torch"], capture_output=True).returncode:
-        pytest.skip("the first python3 on PATH has no PyTorch")
-    return python
 
 
 @pytest.mark.parametrize(
