@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
+from ringraft.base.extras import OPENSPIEL_PYTHON_MAX
 from ringraft.base.schema import Checker, Fault, nearest
 from ringraft.games.arguments import STAGES
 from ringraft.items.item_fields import WORK_TYPE_ALIASES
@@ -74,7 +75,8 @@ def missing_extra_hint(tables: Tables, work_type: str, name: str) -> str | None:
     game = game_catalog.find(tables, name)
     if game is None or game.extra is None:
         return None
-    return f"{name} is a built-in game, which needs a worker with the extra ringraft[{game.extra}]"
+    python = "Python {}.{} or older".format(*OPENSPIEL_PYTHON_MAX)
+    return f"{name} is a built-in game, which needs a worker with the extra ringraft[{game.extra}], on {python}"
 
 
 def as_text(fault: Fault) -> str:
