@@ -1,5 +1,5 @@
 # Tic-tac-toe, which trains in a minute on two CPU cores. real.yaml has Othello, for a GPU.
-name: tictactoe
+name: tictactoe_jax
 players: 2
 setup: [sh, setup.sh]
 setup_files: [setup.sh]

@@ -120,10 +120,10 @@ def test_alphazero_jax_trains_the_same_models(cluster, tmp_path):
     cluster.cli("game", "add", str(shutil.copytree(EXAMPLES / "alphazero_jax", tmp_path / "game")))
     sizes = ("generations=3", "num_games=256", "games_per_item=64", "window_games=300", 'params={"steps": 20}')
     sizes += ("judge_games=64", "final_games=64", "rating_share=0")
-    calm = models_of(cluster, start(cluster, "tictactoe", "calm", *sizes))
+    calm = models_of(cluster, start(cluster, "tictactoe_jax", "calm", *sizes))
 
     cluster.worker("w2", *WORKER, environment=SECURED)
-    loop = start(cluster, "tictactoe", "rough", *sizes)
+    loop = start(cluster, "tictactoe_jax", "rough", *sizes)
     os.kill(eventually(lambda: cluster.programs("w2"))[0], signal.SIGKILL)
     kill_leader_and_worker(cluster, loop)
     assert models_of(cluster, loop) == calm and len(set(calm)) == 3
