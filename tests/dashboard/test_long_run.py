@@ -88,4 +88,4 @@ async def test_a_long_run_shows_its_statistics_and_the_games_of_its_oldest_gener
             for _ in range(3):
                 print(path, await open_timed(page, f"{node.url}/#/{path}", drawn))
             await page.screenshot(tmp_path / f"{path.partition('/')[0]}.png")
-        assert "49\nmean of 82,000 games" in await page.text("#summary")
+        assert "49\nself-play, mean of 82,000 games" in await page.text("#summary")

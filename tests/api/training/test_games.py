@@ -244,7 +244,8 @@ async def test_a_built_in_game_that_no_worker_plays_names_the_extra(api):
             ("/loop/start", {"board_type": game}),
         ):
             warnings = (await api.post(path, body))[1]["warnings"]
-            assert any("ringraft[selfplay]" in warning for warning in warnings) == is_named, (path, warnings)
+            advice = "ringraft[selfplay], on Python 3.14 or older"
+            assert any(advice in warning for warning in warnings) == is_named, (path, warnings)
 
 
 async def test_a_claim_gets_the_games_that_it_names(api):

@@ -50,7 +50,8 @@ async def test_the_members_meet_and_resume_from_each_others_checkpoints(cluster,
     (tmp_path / "code" / "job.py").write_text(JOB)
     cluster.cli("run", "--id", "job", "--nodes", "2", "--workdir", "code", "--max-attempts", "2", "--grace-s", "5",
                 "--download", "got", "--", sys.executable, "job.py", "{out}")  # fmt: skip
-    assert [path.read_text() for path in (tmp_path / "got").rglob("made")] == [f"{INSIDE}.2 {INSIDE}.3 rank0 rank1"]
+    made = {str(path.relative_to(tmp_path / "got")): path.read_text() for path in (tmp_path / "got").rglob("made")}
+    assert made == {"made": f"{INSIDE}.2 {INSIDE}.3 rank0 rank1", "earlier/made": f"{INSIDE}.2 {INSIDE}.3"}
     assert "rank 1 has rank0 rank1" in cluster.cli("work", "logs", "job", "--rank", "1")
     assert await cluster.network.refused() == 0
 
