@@ -98,6 +98,8 @@ def corrected(spelling, command):
         return " ".join([released, *sorted({*runs, spelling.replace(":", ".hex7_2p:")})])
     if command.startswith(CREATING):
         return released
+    if spelling == "big" and command.startswith("loop"):  # A name without its game has not been a run since 0.10.
+        return "4"
     if spelling in ("discs:big", "discs.hex7:big"):
         return RELEASED["discs.hex7_3p:big"][command]
     if spelling == "discs:twin":  # These two have always refused a run as an invalid field.
