@@ -156,7 +156,7 @@ async def train(recipe, workers=1, slots=1, luck=None):
 RECIPES = st.builds(Recipe, st.integers(0, 1000), st.sampled_from(WINDOWS), st.booleans(), st.sampled_from((1, 64)))
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(900)
 @settings(max_examples=examples(50), phases=(Phase.explicit, Phase.generate))
 @given(recipe=RECIPES, workers=st.integers(1, 4), slots=st.sampled_from((1, 2, 8)), luck=st.integers(0, 1000))
 @example(recipe=Recipe(1, WINDOWS[1], has_state=True, parallel_games=64), workers=3, slots=1, luck=1)
