@@ -280,8 +280,9 @@ def wait_for_generation(voters, loop):
 
 
 def evict_the_pod(namespace, voters):
-    start_job(voters, "long", 2, "sh", "-c", f'echo "cache in $HF_HOME"\n{RESUMABLE}')
-    wait_for(lambda: "cache in /home/ringraft/hf\nstarted" in voters.cli("work", "logs", "long").stdout)
+    shows_cache = '[ "$HF_HOME" = /home/ringraft/hf ] && echo "cache in $HF_HOME"'
+    start_job(voters, "long", 2, "sh", "-c", f"{shows_cache}\n{RESUMABLE}")
+    wait_for(lambda: "cache in ***\nstarted" in voters.cli("work", "logs", "long").stdout)
     [pod] = namespace.names("pods")
     assert "package index" not in namespace.log(pod)
     namespace.evict(pod)
