@@ -136,7 +136,7 @@ class WorldRun:
         measure = self._world.true_margin if self._world.has_points else self._world.true_elo
         truth = measure(self._players[gain.model], self._players[gain.first])
         lead = gain.lead.interval
-        has_no_high = any(match.lead.interval.is_lower_bound for match in gain.matches)
+        has_no_high = lead.is_lower_bound or lead.value == lead.low
         return lead.low <= truth and (has_no_high or truth <= lead.high)
 
     def promotions_since(self, model: str) -> int:

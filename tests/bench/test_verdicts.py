@@ -50,6 +50,11 @@ def test_the_gain_holds_the_truth_although_each_model_does_too_well_against_its_
     assert figures_of("lasting bonus, levels off at 594", 20)["held"] >= 90
 
 
+def test_a_sum_of_one_sided_matches_has_the_truth():
+    """A baseline stays while it scores, so its last match often has a lucky win."""
+    assert figures_of("KataGo's g170", 20)["held"] >= 90
+
+
 def test_a_run_that_has_been_flat_since_generation_8_rarely_reads_yes_at_20():
     runs = [world_runs.WorldRun(WORLDS["stops at 8"], seed, {}) for seed in range(20)]
     for run in runs:

@@ -52,7 +52,7 @@ class Gain:
         if len(leads) == 1:
             return leads[0]
         points = [lead.points for lead in leads if lead.points is not None]
-        elo = _sum_elo([lead.elo for lead in leads])
+        elo = _sum_elo([match.elo_to_add for match in self.matches])
         return Lead(elo, _sum(points) if len(points) == len(leads) else None)
 
     @property

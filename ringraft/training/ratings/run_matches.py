@@ -10,6 +10,7 @@ from typing import NamedTuple
 from ringraft.training.ratings.elo import Pairing, Ratings
 from ringraft.training.ratings.measured import sum_pairings
 from ringraft.training.ratings.score import Lead, Score
+from ringraft.training.ratings.statistics import Interval
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +53,10 @@ class Match(NamedTuple):
     @property
     def lead(self) -> Lead:
         return self.score.lead.negated if self.is_turned else self.score.lead
+
+    @property
+    def elo_to_add(self) -> Interval:
+        return self.score.elo_to_add.negated if self.is_turned else self.score.elo_to_add
 
 
 class RunMatches:

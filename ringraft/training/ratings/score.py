@@ -62,6 +62,14 @@ class Score:
             return Interval(high, value, high)
         return Interval(value, low, high)
 
+    @property
+    def elo_to_add(self) -> Interval:
+        """Like ``elo``, but a bound may lie beyond ``ELO_SHOWN_MAX``. So only a perfect score leaves a sum open."""
+        shown = self.elo
+        if shown.value in (shown.low, shown.high):
+            return shown
+        return Interval(*elo(self.tally, self.players, limit=math.inf).round(SHOWN_DIGITS))
+
     def side(self, chance: float = ONE_LOOK) -> int:
         """Return 1 for a clear win, -1 for a clear loss, or else 0. An equal agent gets each with this chance."""
         margin = self.margin(chance)

@@ -33,6 +33,10 @@ ELO_SCALE: Final = 400.0
 """Elo points for odds of ten to one."""
 UNSEEN_COUNT: Final = 1e-3
 """The count of an outcome that has not occurred, so that every mean score is possible. Fishtest uses the same."""
+POISSON_LOW: Final = {1: 0.0253, 2: 0.2422 / 2, 3: 0.6187 / 3}
+"""By the count of a rare event: the lower end of the 95 % interval of its rate, as a share of the observed rate."""
+POISSON_GAMES_MIN: Final = 20
+"""Among fewer games, three are not rare."""
 NORMALIZED_SCALE: Final = 800 / math.log(10)
 """Normalized Elo for a lead of one standard deviation of a game's score."""
 NORMALIZED_MAX: Final = 100
@@ -327,14 +331,14 @@ def is_uneven(against_itself: Tally, players: int) -> bool:
     return score.low > expected_score(UNEVEN_ELO, players) or score.high < expected_score(-UNEVEN_ELO, players)
 
 
-def elo_of(score: float, players: int = 2) -> float:
-    """Return the Elo difference at which ``score`` is expected, clamped to ±``ELO_SHOWN_MAX``."""
+def elo_of(score: float, players: int = 2, limit: float = ELO_SHOWN_MAX) -> float:
+    """Return the Elo difference at which ``score`` is expected, within ±``limit``. 0 and 1 give ±``ELO_SHOWN_MAX``."""
     if score <= 0:
         return -ELO_SHOWN_MAX
     if score >= 1:
         return ELO_SHOWN_MAX
     score = between_two(score, players)
-    return max(-ELO_SHOWN_MAX, min(ELO_SHOWN_MAX, ELO_SCALE * math.log10(score / (1 - score))))
+    return max(-limit, min(limit, ELO_SCALE * math.log10(score / (1 - score))))
 
 
 def between_two(score: float, players: int) -> float:
@@ -347,10 +351,18 @@ def expected_score(difference: float, players: int = 2) -> float:
     return 1 / (1 + (players - 1) * 10 ** (-difference / ELO_SCALE))
 
 
-def elo(tally: Tally, players: int = 2) -> Interval:
-    """Return the Elo difference with its confidence interval: ``score_interval`` on the Elo scale."""
-    found = score_interval(tally, players)
-    return Interval(*(elo_of(score, players) for score in (found.value, found.low, found.high)))
+def elo(tally: Tally, players: int = 2, limit: float = ELO_SHOWN_MAX) -> Interval:
+    """Return the Elo difference with its confidence interval: ``score_interval`` on the Elo scale.
+
+    If a side has scored in only a few games, Wilson's interval rates it too highly. One lucky win in 100 games would
+    exclude a true lead of 1,200 Elo, although that gives such a win every tenth time. So that bound is Poisson's.
+    """
+    score, counts = score_interval(tally, players), tally.by_points
+    low, high = score.low, score.high
+    if counts.games >= POISSON_GAMES_MIN:
+        low = min(low, score.value * POISSON_LOW.get(counts.wins + counts.draws, 1.0))
+        high = max(high, 1 - (1 - score.value) * POISSON_LOW.get(counts.losses + counts.draws, 1.0))
+    return Interval(*(elo_of(bound, players, limit) for bound in (score.value, low, high)))
 
 
 class Decision(StrEnum):

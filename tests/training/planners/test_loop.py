@@ -453,8 +453,9 @@ def test_with_games_from_a_loop_fails_once_the_games_have_stopped_coming():
     assert sum(item["work_type"] == "training" for item in queue.items.values()) == 13
 
 
-def test_ids_seeds_counts_and_reports_are_those_of_release_0_10():
-    """The digest is from the planner of 0.10, as its leader ran it."""
+def test_ids_seeds_counts_and_reports_are_those_of_release_0_10(monkeypatch):
+    """The digest is from the planner of 0.10, as its leader ran it. Its one-sided matches had Wilson's interval."""
+    monkeypatch.setattr("ringraft.training.ratings.statistics.POISSON_LOW", {})
     ended_early = {11, 29}  # These add generations during the last match.
     assert (
         digest([list(tell(seed, plan)) for seed in range(60) if seed not in ended_early])

@@ -43,6 +43,20 @@ def test_elo_and_score_are_inverse(difference: float) -> None:
     assert math.isclose(elo_of(expected_score(difference)), difference, abs_tol=1e-6)
 
 
+@pytest.mark.parametrize("games", [20, 100, 400])
+@pytest.mark.parametrize("expected_losses", [0.1, 0.17, 0.5, 1.0])
+def test_the_elo_interval_of_a_one_sided_match_has_the_truth(games: int, expected_losses: float) -> None:
+    """Wilson's interval alone has it 84 % of the time at 0.17."""
+    chance = expected_losses / games
+    truth, coverage = elo_of(1 - chance), 0.0
+    for losses in range(games + 1):
+        interval, turned = elo(Tally(games - losses, 0, losses)), elo(Tally(losses, 0, games - losses))
+        assert (turned.low, turned.high) == pytest.approx((-interval.high, -interval.low))
+        if interval.low <= truth <= interval.high:
+            coverage += math.comb(games, losses) * chance**losses * (1 - chance) ** (games - losses)
+    assert coverage >= 0.95
+
+
 def test_a_tally_counts_games() -> None:
     assert Tally(1, 2, 3) + Tally(1, 0, 0) == Tally(2, 2, 3)
     with pytest.raises(ValueError, match="below 0: -1"):
