@@ -359,9 +359,10 @@ def elo(tally: Tally, players: int = 2, limit: float = ELO_SHOWN_MAX) -> Interva
     """
     score, counts = score_interval(tally, players), tally.by_points
     low, high = score.low, score.high
-    if counts.games >= POISSON_GAMES_MIN:
-        low = min(low, score.value * POISSON_LOW.get(counts.wins + counts.draws, 1.0))
-        high = max(high, 1 - (1 - score.value) * POISSON_LOW.get(counts.losses + counts.draws, 1.0))
+    if round(counts.distinct) >= POISSON_GAMES_MIN:
+        own, other = (round(counts.weight * (wins + counts.draws)) for wins in (counts.wins, counts.losses))
+        low = min(low, score.value * POISSON_LOW.get(own, 1.0))
+        high = max(high, 1 - (1 - score.value) * POISSON_LOW.get(other, 1.0))
     return Interval(*(elo_of(bound, players, limit) for bound in (score.value, low, high)))
 
 

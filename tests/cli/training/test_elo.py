@@ -32,7 +32,7 @@ def test_games_are_entered_rated_and_listed(single_node: tuple[object, str], tmp
     assert (synced.returncode, "2 results" in synced.stderr) == (0, True)
     run(tmp_path, "elo", "result", "hex8", "cd" * 32, model, "--wins", "38", "--losses", "2", *addr)
     lines = [line.split(None, 1) for line in run(tmp_path, "elo", "progress", *addr).stdout.splitlines()]
-    assert lines[:3] == [["run", "hex8_2p"], ["stronger", "Yes"], ["gain", "+512 Elo (+282 to +741) at generation 2"]]
+    assert lines[:3] == [["run", "hex8_2p"], ["stronger", "Yes"], ["gain", "+512 Elo (+282 to +886) at generation 2"]]
     unknown = run(tmp_path, "elo", "progress", "hex9_2p", *addr)
     assert (unknown.returncode, "ringraft model list" in unknown.stderr) == (ExitCode.NOT_FOUND, True)
 
