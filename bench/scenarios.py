@@ -1,4 +1,4 @@
-"""Names for the sets of options with which the manual's figures are measured."""
+"""Names for a benchmark's usual sets of options."""
 
 from __future__ import annotations
 
