@@ -3,7 +3,7 @@
 Imports are most of a node's cost in a short test. A forked node is a real process with its own descriptors, signals and
 exit code. It differs in three ways: it shares its hash seed with its siblings, ``/proc`` shows the server's command
 line and environment, and its parent is the server. A new interpreter is therefore started instead whenever the test's
-environment or working directory could affect the imports.
+environment or working directory could affect the imports, and when the test has entered another network namespace.
 """
 
 from __future__ import annotations
@@ -30,9 +30,8 @@ MODULES = ("ringraft", "ringraft.cli.voter", "ringraft.cli.worker", "tests.membe
 MAY_DIFFER = ("RINGRAFT_", "RINGRIFT_", "P2P_", "XDG_", "HOME", "TMPDIR", "PYTEST_", "PYTHONDONTWRITEBYTECODE")
 """Prefixes of the environment variables that may differ from the fork server's, because no import reads them."""
 
-is_enabled = True
-"""A test turns it off if its processes must be in its own namespaces."""
 _directory = Path()
+_network = ""
 
 
 def clean_environment() -> dict[str, str]:
@@ -46,10 +45,15 @@ _ENVIRONMENT: dict[str, str] = {}
 
 
 def prepare(directory: Path) -> None:
-    """Record the environment before any test can change it, and the directory in which processes start."""
-    global _directory
-    _directory = directory
+    """Record the environment before any test can change it, and where processes start."""
+    global _directory, _network
+    _directory, _network = directory, _network_namespace()
     _ENVIRONMENT.update(clean_environment())
+
+
+def _network_namespace() -> str:
+    """Return a name of this thread's network namespace."""
+    return Path("/proc/thread-self/ns/net").resolve().name
 
 
 def restore_environment() -> None:
@@ -70,7 +74,7 @@ class SandboxStarter:
         self._environment = dict(environment)
 
     def start(self, request: Request, out: IO[Any], errors: IO[Any]) -> Child:
-        if is_enabled and _may_fork(request.command[0], self._cwd, self._environment):
+        if _may_fork(request.command[0], self._cwd, self._environment):
             child = Forked(server(), request._replace(cwd=str(self._cwd), environment=self._environment), out, errors)
             child.wait_started()
             return child
@@ -95,6 +99,8 @@ def start(
 
 
 def _may_fork(module: str, cwd: Path, environment: Mapping[str, str]) -> bool:
+    if _network_namespace() != _network:
+        return False
     changed = {name for name in (*environment, *_ENVIRONMENT) if environment.get(name) != _ENVIRONMENT.get(name)}
     if module == "ringraft.cli.worker":
         # A test of what programs can learn about their worker needs the real /proc/PID/environ.

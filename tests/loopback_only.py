@@ -5,10 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from unittest import mock
 
 from chaos.live.namespaces import Namespace, NetworkError, own_namespace, set_namespace
-from tests import forking
 
 NAMING_A_HOST = (
     "/gossip", "/nodes/heartbeat", "/nodes/register", "/notify/add", "/pools", "/pools/offers", "/raft/members/{id}",
@@ -32,6 +30,5 @@ def loopback_only() -> Iterator[tuple[str, ...]]:
             unsafe, own = (), own_namespace()
             stack.callback(os.close, own)
             stack.callback(set_namespace, own)
-            stack.enter_context(mock.patch.object(forking, "is_enabled", False))  # The fork server stays outside.
             network.enter()
         yield unsafe

@@ -1,5 +1,6 @@
 """Tests, demos, benchmarks and fault runs use nothing of the user's, and leave nothing on the machine."""
 
+import contextlib
 import json
 import os
 import subprocess
@@ -14,6 +15,9 @@ from chaos.live.processes import Nodes
 from chaos.live.starters import ForkServer, Interpreters
 from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.cli.demo.ports import BLOCK_PORTS, free_ports
+from tests import forking
+from tests.integration.cluster import Cluster
+from tests.loopback_only import loopback_only
 from tests.sandbox import ROOT, _environment
 
 POISON = "of-the-user"
@@ -118,6 +122,14 @@ def test_what_roots_tests_create_is_not_on_the_machine(tmp_path):
     run_pytest(tmp_path, CHANGES_THE_MACHINE, NAME=name, MOUNT_POINT=str(tmp_path / "disk"))
     assert [place for place in ("/run", "/run/netns", "/opt") if Path(place, name).exists()] == []
     assert name not in Path("/proc/self/mounts").read_text()
+
+
+@pytest.mark.skipif(namespaces.missing() != "", reason=namespaces.missing())
+def test_a_node_starts_in_the_network_namespace_that_its_test_has_entered(tmp_path):
+    forking.server()
+    with loopback_only(), contextlib.closing(Cluster(tmp_path, voters=1)) as cluster:
+        node = cluster.start().nodes["n1"]
+        assert os.readlink(f"/proc/{node.pid}/ns/net") == os.readlink("/proc/thread-self/ns/net")
 
 
 def test_two_processes_never_get_the_same_port():

@@ -180,8 +180,7 @@ def test_a_crash_that_no_item_follows_is_counted(go):
     assert (failure["failed"], "no card" in failure["error"], go.items("FAILED")) == (1, True, [])
 
 
-def test_status_and_loop_start_name_items_that_are_too_long_for_slurms_jobs(tmp_path, monkeypatch):
-    monkeypatch.setattr(forking, "is_enabled", False)  # The fork server is outside the namespace of Slurm.
+def test_status_and_loop_start_name_items_that_are_too_long_for_slurms_jobs(tmp_path):
     with slurm_site() as site, started(tmp_path, site.environment) as go:
         site.run("scontrol", "update", "PartitionName=gpu", "State=DOWN")
         pool = {"name": "lab", "provider": "slurm", "machines_max": 1, "worker": {"allow_code": True}}
