@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from ringraft.base.schema import Checker
@@ -286,6 +286,7 @@ def run_tournament(play: Any, **body: Any) -> tuple[PlanQueue, dict[str, Any]]:
 
 
 @given(st.integers(2, 9), st.booleans(), st.sampled_from([0.0, 0.3]), st.integers(0, 99))
+@example(count=6, is_swiss=True, fails=0.3, seed=6)
 def test_every_two_player_match_is_played_once(count: int, is_swiss: bool, fails: float, seed: int) -> None:
     agents = [f"mcts-{number + 1}" for number in range(count)]
     kind = "swiss" if is_swiss else "round_robin"
@@ -296,7 +297,10 @@ def test_every_two_player_match_is_played_once(count: int, is_swiss: bool, fails
     assert sum(each["points"] for each in table["standings"]) == pytest.approx(table["played"])
     if not table["given_up"] and not (is_swiss and count % 2):
         # With a bye in every round, the strongest agent may have played fewer games than the second.
-        assert table["standings"][0]["agent"] == agents[-1]
+        points = {each["agent"]: each["points"] for each in table["standings"]}
+        assert points[agents[-1]] == max(points.values())
+        has_void_games = any(ended.state == "FAILED" for ended in queue.ended.values())
+        assert has_void_games or table["standings"][0]["agent"] == agents[-1], "only void games can cost it the rank"
     completed = Counter(
         name.rsplit(".", 1)[0] for name, ended in queue.ended.items() if ".m" in name and ended.state == "COMPLETED"
     )

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import msgpack
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
 from ringraft.state.queue.storage.indexes import sort_key
+from ringraft.state.records import Item
 from tests.breadth import examples
 from tests.scheduling.scheduled import Scheduled
 from tests.state.support import PROFILE, new_item
@@ -135,16 +136,17 @@ def starved_items(cluster: Cluster) -> list[str]:
     """The waiting items that could preempt enough lower-priority work, and would delay no reserved gang before them."""
     tables = cluster.machine.tables
     items = [item for item in tables.items.values() if not item.is_final]
-    running = [item.priority for item in items for _ in item.holders()]
-    waiting = [item for item in items if not item.is_leased]
-    reserved = (tables.items[one.item] for one in tables.logged_reservations if len(one.workers) == len(NODES))
-    for gang in reserved:
-        waiting = [item for item in waiting if sort_key(item) <= sort_key(gang)]
-    return [
-        item.spec.id
-        for item in waiting
-        if sum(1 for priority in running if priority <= item.priority - 20) >= max(1, item.spec.new.gang_size)
-    ]
+    priorities = {node_id: item.priority for item in items for node_id in item.holders()}
+
+    def could_start(item: Item) -> bool:
+        workers = {node_id for node_id, priority in priorities.items() if priority <= item.priority - 20}
+        for reservation in tables.logged_reservations:
+            rival = tables.items[reservation.item]
+            if rival.spec.new.gang_size and sort_key(rival) < sort_key(item):
+                workers -= set(reservation.workers)
+        return len(workers) >= max(1, item.spec.new.gang_size)
+
+    return [item.spec.id for item in items if not item.is_leased and could_start(item)]
 
 
 works = st.tuples(
@@ -153,6 +155,7 @@ works = st.tuples(
 
 
 @given(st.lists(works, min_size=5, max_size=30))
+@example([("add", 0, 10), ("add", 0, 10), ("add", 2, 40), ("add", 2, 40), ("add", 0, 40)])
 @settings(PROFILE, max_examples=examples(100))
 def test_preemption_among_all_gang_sizes_loses_nothing(steps: list[tuple[str, int, int]]) -> None:
     """A gang has all its workers or none, no attempt is lost, and no item waits long behind preemptible work."""
