@@ -217,6 +217,17 @@ async def test_a_rollback_cancels_the_milestone_of_a_model_that_it_abandons(run)
     assert {run.tables.item(work_id).state.name for work_id in work_ids} == {"CANCELLED"}
 
 
+async def test_a_rollback_also_cancels_a_milestone_that_the_next_one_has_overtaken(run):
+    await run.post("/loop/start", **TOY, **SIZES, endless=True)
+    slow = await run.until(lambda item: purpose_of(item) == "milestone")
+    await run.until(lambda item: purpose_of(item) == "milestone" and (KEY, 9) in run.tables.generations)
+    assert slow["work_id"] not in run.tables.ancestries[KEY].milestone.work_ids
+    await run.post(f"/models/{KEY}/rollback", to=6)
+    assert run.tables.item(slow["work_id"]).end is None
+    await run.post(f"/models/{KEY}/rollback", to=4)
+    assert run.tables.item(slow["work_id"]).state.name == "CANCELLED"
+
+
 async def test_a_model_plays_itself_no_more_often_than_it_plays_rating_games(run):
     sizes = {"num_games": 200, "games_per_item": 200, "rating_share": 0.05}
     await run.post("/loop/start", **TOY, **SIZES | sizes, endless=True)

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from ringraft.payloads.games import ModelConfig, TrainingConfig
+from ringraft.payloads.games import MatchConfig, ModelConfig, TrainingConfig
 from ringraft.payloads.plans import PlanConfig
-from ringraft.state.model import Done, Rejected
+from ringraft.state.model import Done, Purpose, Rejected
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decide.item import cancelled, lease_event_data, requeued
@@ -28,6 +28,8 @@ from ringraft.state.training.games import TRAINING
 from ringraft.state.training.generations import GENERATIONS_SINCE
 from ringraft.state.training.records import TrainingTables
 from ringraft.state.training.trainers import in_flight, trainer_of
+
+EVERY_MILESTONE_SINCE = 16
 
 
 @decides(ops.PromoteModel)
@@ -111,21 +113,30 @@ class Choice:
             if is_unwanted(item, _model_of(ModelConfig.of(unpacked_map(item.spec.new.config)).model)):
                 self._cancel(item)
 
-    def stop_milestone(self, is_unwanted: Callable[[bytes], bool]) -> None:
-        """Cancel the unfinished games of the run's last milestone, if ``is_unwanted(its model)`` holds."""
-        milestone = generations.ancestry_of(self._tables, self._key).milestone
-        if milestone is None or not is_unwanted(milestone.model):
+    def stop_milestones(self, is_unwanted: Callable[[bytes], bool]) -> None:
+        """Cancel the unfinished games of each milestone of the run for which ``is_unwanted(its model)`` holds.
+
+        The run records only its last milestone, but an endless loop does not wait for the one before.
+        """
+        last = generations.ancestry_of(self._tables, self._key).milestone
+        if last is not None and is_unwanted(last.model):
+            for item in map(self._tables.item, last.work_ids):
+                if item is not None and item.end is None:
+                    self._cancel(item)
+        if self._tables.version < EVERY_MILESTONE_SINCE:
             return
-        for item in map(self._tables.item, milestone.work_ids):
-            if item is not None and item.end is None:
-                self._cancel(item)
+        matches = (item for item in self._loop_items() if loops.purpose_of(item) is Purpose.MILESTONE)
+        for match in sorted(matches, key=lambda item: item.spec.seq):
+            if is_unwanted(_model_of(MatchConfig.of(unpacked_map(match.spec.new.config)).candidate)):
+                self._cancel(match)
+
+    def _loop_items(self) -> list[Item]:
+        names = (name for name, loop in self._tables.loops.items() if loop.key == self._key)
+        return [item for name in names for item in loops.live_items(self._tables, name)]
 
     def _playing(self) -> Iterator[Item]:
         tables, indexes = self._tables, self._tables.indexes
-        items: list[Item] = []
-        for name, loop in tables.loops.items():
-            if loop.key == self._key:
-                items += loops.live_items(tables, name)
+        items = self._loop_items()
         for name, one in tables.campaigns.items():
             if one.order.takes_best and not one.order.loop and key_of(one.order) == self._key:
                 items += (tables.items[work_id] for work_id in indexes.campaign_items.get(name, ()))

@@ -91,7 +91,7 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
 
     choice.stop_playing(lambda item, model: is_abandoned(model) and not (op.keeps_games and item.is_leased))
     if tables.version >= STOPS_MILESTONE_SINCE:
-        choice.stop_milestone(is_abandoned)
+        choice.stop_milestones(is_abandoned)
     records |= {**promotion.records, **choice.records, ("ancestry", op.key): after}
     best = records.get(("config", op.key)) or tables.configs[op.key]
     earlier = tuple(one for one in best.earlier if one[1] != chosen.model and not is_abandoned(one[1]))
