@@ -120,8 +120,8 @@ class TrainingRun:
         config, state = unpacked_map(new.config), None
         result: dict[str, Any]
         if new.work_type == "selfplay":
-            # Like a real worker, it plays with the best model if the item names none.
-            model = config.get("model") or (KEY in tables.configs and tables.configs[KEY].model.hex()) or NOTHING.hex()
+            best = tables.configs[KEY].model.hex() if _reads_best_model(item) and KEY in tables.configs else ""
+            model = config.get("model") or best or NOTHING.hex()
             result = {"games": 1, "sha256": own.hex() + model[: 2 * HALF]}
         elif new.work_type == "training":
             read = tables.datasets[KEY].state
@@ -133,10 +133,16 @@ class TrainingRun:
         return ops.Complete(item.spec.work_id, token, msgpack.packb(result), trainer_state=state)
 
 
+def _reads_best_model(item: Item) -> bool:
+    """A real worker does so for self-play that names no model, unless its own claim has made the item."""
+    new, is_made_at_claim = item.spec.new, item.spec.campaign is not None and not item.history
+    return new.work_type == "selfplay" and "model" not in unpacked_map(new.config) and not is_made_at_claim
+
+
 def _cannot_know_its_model(tables: Tables, item: Item) -> bool:
-    """Self-play that names no model reads the best one after its start. That may be to come, or the best changed."""
-    new, grant, best = item.spec.new, item.grant, tables.configs.get(KEY)
-    if new.work_type != "selfplay" or grant is None or "model" in unpacked_map(new.config):
+    """A worker reads the best model after the item's start. That may be to come, or the best changed."""
+    grant, best = item.grant, tables.configs.get(KEY)
+    if grant is None or not _reads_best_model(item):
         return False
     if grant.started_wall_ms is None or tables.wall_ms == grant.started_wall_ms:
         return True  # A real worker needs longer than the millisecond of its start, and sees the promotions in it.
