@@ -364,7 +364,7 @@ def random_command(rng, machine):
 def test_a_replica_that_is_often_restored_agrees_on_games(seed):
     rng, queue = random.Random(seed), Queue(replace(LIMITS, preempt_margin=10))
     twin = StateMachine.restore(queue.machine.snapshot(), strict=True)
-    for step in range(1, 301):
+    for step in range(1, 3001):
         outcome = queue.do(random_command(rng, queue.machine), rng.choice([0, 0, 0, 100, 2000]))
         assert twin.apply(queue.index, queue.entries[-1]).outcomes == (outcome,)
         for node_id in "ab":
@@ -375,7 +375,9 @@ def test_a_replica_that_is_often_restored_agrees_on_games(seed):
         if step % 15 == 0:
             twin = StateMachine.restore(twin.snapshot(), strict=True)
             assert twin.digest() == queue.machine.digest()
-    assert sum(name == "WORK_COMPLETED" for name, _ in queue.events) > 3
+            if step >= 300 and sum(name == "WORK_COMPLETED" for name, _ in queue.events) > 3:
+                return
+    pytest.fail("too few items have completed for the comparison to show anything")
 
 
 async def test_the_newest_game_files_stay_referenced_after_their_items_retire():

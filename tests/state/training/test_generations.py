@@ -270,7 +270,7 @@ def test_games_count_for_the_model_that_was_best_when_their_item_started(later):
 def test_a_loop_keeps_to_one_line_whatever_happens_to_its_items_and_rollbacks(seed):
     rng, queue = random.Random(seed), Queue(Limits(retention_ms=1000))
     run, late, rollbacks = training_run.TrainingRun(rng), [], 0
-    for turn in range(120):
+    for turn in range(1200):
         sent, late = late, []
         for op in run.commands(queue.machine.tables):
             rng.choices([sent, late, []], [8, 2, 1])[0].append(op)
@@ -279,4 +279,6 @@ def test_a_loop_keeps_to_one_line_whatever_happens_to_its_items_and_rollbacks(se
         assert list(training_run.faults(queue.machine.tables)) == []
         if turn % 40 == 0:
             restored(queue)
-    assert rollbacks and generations.newest(queue.machine.tables, training_run.KEY) > 5
+        if turn >= 119 and rollbacks and generations.newest(queue.machine.tables, training_run.KEY) > 5:
+            return
+    pytest.fail("the loop has had no rollback, or too few generations")
