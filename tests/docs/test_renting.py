@@ -55,7 +55,10 @@ def test_the_documented_pool_rents_a_machine_runs_a_command_and_gives_it_back(te
     flags = re.search(r"--set .*", terminal(mock, until="output.log"))[0]
     port = free_ports(3)[0]
     terminal(cluster.replace("$FLAGS", f"{flags} --port {port}"), until="in another terminal")
-    output = terminal(re.sub(r":877(\d)", lambda found: f":{port + int(found[1])}", "".join(commands)))
+    script = re.sub(r":877(\d)", lambda found: f":{port + int(found[1])}", "".join(commands))
+    # The leader looks at its pools once a second, and a script can run the job and ask sooner than that.
+    show = "bin/ringraft pool show cheap"
+    output = terminal(script.replace(show, f"until [[ $({show}) = *'(1 running)'* ]]; do sleep 1; done; {show}"))
     assert re.search(r"^hello$", output, re.MULTILINE), output
     assert re.search(r"^machines +1 \(1 running\)", output, re.MULTILINE), output
     assert re.search(r"^result +passed$", output, re.MULTILINE) and "games per dollar" in output, output

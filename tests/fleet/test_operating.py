@@ -200,10 +200,10 @@ def test_a_cluster_of_the_last_release_is_updated_under_writes_and_the_last_step
     common = ["--hosts", "hosts.yaml", "--known-hosts", "known_hosts", "--prefix", str(machines.prefix)]
     common += ["--python", machines.python, "--user", "root"]
     old_deploy = ["env", f"PYTHONPATH={tree}", sys.executable, "-m", "ringraft", "fleet", "deploy", *common, *old]
-    succeeds(machines.as_operator(*old_deploy, "--secret-file", "secret"))
+    assert "Saved the context" in succeeds(machines.as_operator(*old_deploy, "--secret-file", "secret")).stdout
     for command in ("status", "check"):
         assert "restart" not in succeeds(machines.fleet(command)).stderr
-    assert "Saved the context" in succeeds(machines.fleet("deploy", *old)).stdout
+    assert succeeds(machines.fleet("deploy", *old)).stdout.count("already runs this release") == 4
 
     def get(path):
         return json.loads(succeeds(machines.ringraft("api", path)).stdout)
