@@ -266,6 +266,7 @@ class LoopSettings:
             Nullable(TRAINING),
             "Play no games, and train on those of this run; `-` is the run without a name. "
             "Without it, a run that did so takes over: it keeps those games, and plays the next ones.",
+            refers=True,
         ),
         default=None,
         traits=replace(STEERING, is_compared=True, game_default=GameDefault.NOWHERE),
@@ -361,6 +362,7 @@ class LoopSettings:
             Number(0, 1),
             "The share of items whose `{opponent}` is from the league. The others get the best model. "
             "Default: {default}.",
+            refers=True,
         ),
         default=0.4,
         traits=LEARNING,
@@ -369,7 +371,9 @@ class LoopSettings:
         since=10,
     )
     league_size: int = setting(
-        Field(Integer(0, LEAGUE_SIZE_MAX), "The most earlier best models in the league. Default: {default}."),
+        Field(
+            Integer(0, LEAGUE_SIZE_MAX), "The most earlier best models in the league. Default: {default}.", refers=True
+        ),
         default=8,
         traits=LEARNING,
         unused_in=(),

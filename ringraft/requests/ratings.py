@@ -85,9 +85,10 @@ class BucketQuery(Request):
 class MatrixQuery(Request):
     config: Annotated[str, Field(NAME, RUN_DOC)]
     first: Annotated[int, Field(Integer(1, GENERATION_MAX), "The first generation. Default: {default}.")] = 1
-    last: Annotated[int, Field(Integer(1, GENERATION_MAX), "The last generation. Default: the newest.")] = (
-        GENERATION_MAX
-    )
+    last: Annotated[
+        int,
+        Field(Integer(1, GENERATION_MAX), "The last generation, from `first` on. Default: the newest.", refers=True),
+    ] = GENERATION_MAX
     size: Annotated[
         int, Field(Integer(1, MATRIX_SIZE_MAX), "The most rows. More generations are grouped. Default: {default}.")
     ] = 10

@@ -117,7 +117,11 @@ class NewWorkItem(Request):
     ] = ()
     rerun_of: Annotated[
         RerunOf | None,
-        Field(Nullable(RerunOf.schema()), "The finished item of the same work type and group that this one replaces."),
+        Field(
+            Nullable(RerunOf.schema()),
+            "The finished item of the same work type and group that this one replaces.",
+            refers=True,
+        ),
     ] = None
     workdir_git: Annotated[
         GitCommit | None, Field(Nullable(GIT), "The `commit` of the item's code, and whether it `has_changes`.")

@@ -43,6 +43,11 @@ checks.positive_data_acceptance.expected-statuses = ["2xx", "409", "422"]
 include-name = "GET /work/item/{id}/metrics"
 checks.positive_data_acceptance.expected-statuses = ["2xx", "400", "404"]
 
+# In a query, a list of one empty name, which is invalid, is written like the empty list, which is valid.
+[[operations]]
+include-name = "GET /training/troubles"
+checks.negative_data_rejection.expected-statuses = ["200", "400", "401", "405", "409", "422"]
+
 # A long poll would outlast the generator's patience.
 [[operations]]
 include-name = "GET /work/item/{id}/output"

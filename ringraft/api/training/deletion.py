@@ -457,7 +457,11 @@ def _body_form(subject: str) -> dict[str, object]:
     excluded = [other for other in SUBJECTS if other != subject]
     if subject != "groups":
         excluded.append("submitters")
-    return {"required": [subject], "not": {"anyOf": [{"required": [name]} for name in excluded]}}
+    return {
+        "required": [subject],
+        "not": {"anyOf": [{"required": [name]} for name in excluded]},
+        "properties": {"unused": {"const": True}},
+    }
 
 
 def routes() -> list[Route]:

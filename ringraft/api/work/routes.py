@@ -316,11 +316,11 @@ def _submitter_routes(submission: Submission) -> list[Route]:
     return [
         verb("add", "Add an item; unknown top-level fields go into its config", ADD_EXAMPLE,
              Answer(200, "The item was added, or already existed.", Added),
-             "work_id_taken", *ADDING, others=[QUEUED], query=AddQuery.schema()),
+             "not_found", "work_id_taken", *ADDING, others=[QUEUED], query=AddQuery.schema()),
         verb("add_batch", "Add several items atomically",
              {"items": [{"work_type": "selfplay", "config": {"board_type": "hex8"}}]},
              Answer(200, "One result per item, in order.", Items[Added]),
-             "work_id_taken", *ADDING, others=[QUEUED], query=AddQuery.schema()),
+             "not_found", "work_id_taken", *ADDING, others=[QUEUED], query=AddQuery.schema()),
         verb("cancel", "Cancel an item or a group", {"work_id": WORK_ID},
              Answer(200, "The number of items cancelled.", Cancelled), *of_item),
         verb("retry", "Requeue a FAILED or CANCELLED item, or those of a group", {"work_id": WORK_ID},
