@@ -66,7 +66,7 @@ class Dev:
 
 @pytest.fixture(scope="module")
 def dev(tmp_path_factory):
-    found = Dev(tmp_path_factory.mktemp("dev"))
+    found = Dev(tmp_path_factory.mktemp("dev"), "--workers", "2")
     try:
         found.type(*how_to("run-a-program", "game init"))
         yield found
