@@ -266,7 +266,6 @@ class LoopSettings:
             Nullable(TRAINING),
             "Play no games, and train on those of this run; `-` is the run without a name. "
             "Without it, a run that did so takes over: it keeps those games, and plays the next ones.",
-            refers=True,
         ),
         default=None,
         traits=replace(STEERING, is_compared=True, game_default=GameDefault.NOWHERE),
@@ -340,6 +339,7 @@ class LoopSettings:
             Nullable(Integer(0, LAG_MAX)),
             "Train only on games whose model is at most this many trainings older than the one that is updated. "
             "With 0, self-play waits during each training and gate. Null or left out for no limit.",
+            refers=True,
         ),
         default=None,
         traits=LEARNING,

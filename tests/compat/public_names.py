@@ -84,7 +84,7 @@ def _fields(schema, prefix, named=None):
         return
     if named and (target := schema.get("$ref", "").rpartition("/")[2]) in named:
         yield from _fields(named[target], prefix, {name: one for name, one in named.items() if name != target})
-    for name, inner in schema.get("properties", {}).items():
+    for name, inner in (schema.get("properties", {}) | schema.get("x-also-accepts", {})).items():
         yield prefix + name
         yield from _fields(inner, f"{prefix}{name}.", named)
     for inner in (schema.get("items"), *schema.get("anyOf", ()), *schema.get("oneOf", ()), *schema.get("allOf", ())):
