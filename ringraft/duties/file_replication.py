@@ -335,10 +335,9 @@ class FileReplicator(Duty):
         is_listed = self.objects is None or self.objects.is_listed
         return self.leads() and self._referenced is not None and is_listed and self.has_settled() and not self.untracked
 
-    def awaits_expiry(self, sha256: str) -> bool:
-        """Return whether a file is still on a node or in the object store, but had no reference at the last GC."""
-        exists = self.catalog.holders(sha256) is not None or self._is_in_object_store(sha256)
-        return exists and sha256 not in (self._referenced or ())
+    def exists(self, sha256: str) -> bool:
+        """Return whether a file is on a node or in the object store."""
+        return self.catalog.holders(sha256) is not None or self._is_in_object_store(sha256)
 
     def sizes_of(self, files: Sequence[str]) -> list[int | None]:
         """Return the size of each file that a node has announced or the object store has, or else None."""

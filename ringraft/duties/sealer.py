@@ -159,17 +159,20 @@ class Sealer(Duty):
         return volume.after.items <= self._files.evicted.positions.get(volume.key, 0)
 
     async def _is_gone(self, volume: VolumeRecord) -> bool:
-        """Whether none of a volume's games is left to expire, or the volume itself is lost."""
+        """Whether none of a volume's games is left, or the volume itself is lost.
+
+        A game that is still in use counts too. Only its volume tells that it is a game, and so when it expires.
+        """
         if volume.sha256.hex() in self._files.missing.files:
             return not self._files.missing.down
         dataset = self._tables.datasets.get(volume.key)
         if dataset is not None and volumes.opened_pages(dataset, volume.number):
             return False
-        if (witness := self._witnesses.get(volume.sha256)) and self._files.awaits_expiry(witness):
+        if (witness := self._witnesses.get(volume.sha256)) and self._files.exists(witness):
             return False
         for page in reversed(await self._store.read(volume)):
             files = (sha256.hex() for row in reversed(rows_of(page)) for sha256, _ in row[3])
-            if witness := next(filter(self._files.awaits_expiry, files), None):
+            if witness := next(filter(self._files.exists, files), None):
                 self._witnesses[volume.sha256] = witness
                 return False
             await asyncio.sleep(0)

@@ -135,6 +135,22 @@ async def test_a_volume_is_followed_until_its_games_are_gone_and_keeps_their_ori
     assert not cluster.tables.volumes
 
 
+async def test_a_game_that_is_in_use_when_the_rest_of_its_volume_has_gone_expires_later(start, tmp_path):
+    cluster = await start(games_bytes_max=100)
+    play(cluster, range(COUNT))
+    config = msgpack.packb({"files": [name_of(GAMES[0])]})
+    work_id = cluster.do(ops.Add(NewItem("job", config))).value["work_id"]
+    duty = sealer(cluster, tmp_path)
+    await duty.run()
+    await cluster.announce(dict.fromkeys([GAMES[0], *GAMES[12:]], 0))
+    await cluster.files.plan_and_dispatch(collect_garbage=True)
+    await duty.run()
+    assert [volume.before.items for volume in cluster.tables.volumes.values() if volume.is_expired][-1:] == [6]
+    cluster.do(ops.Cancel(work_id))
+    await cluster.retire()
+    assert await cluster.expiring({GAMES[0]: 2 * DAY_S}) == {GAMES[0]}
+
+
 async def test_sealing_stops_at_a_window_that_cannot_stay_open(start, tmp_path, monkeypatch):
     monkeypatch.setattr("ringraft.duties.sealer.STAYING_OPEN_MAX", 0)
     cluster = await start()
