@@ -136,16 +136,17 @@ def test_a_lightning_training_that_is_moved_twice_ends_like_an_undisturbed_one(c
 
 RANK = """
 import os, signal, sys, time, torch
-stops = []
-signal.signal(signal.SIGTERM, lambda *_: stops.append(1))
-torch.distributed.init_process_group("gloo")
-loader = torch.utils.data.DataLoader(range(64), num_workers=1, persistent_workers=True)
-sum(loader), torch.distributed.barrier(), print("ready")
-while not stops:
-    time.sleep(0.05)
-time.sleep(1)
-torch.save(sum(loader), f"{os.environ['RINGRAFT_CHECKPOINT_DIR']}/{os.environ['RANK']}")
-print("saved"), torch.distributed.barrier(), sys.exit(143)
+if __name__ == "__main__":  # From Python 3.14 on, a loader's process imports this file.
+    stops = []
+    signal.signal(signal.SIGTERM, lambda *_: stops.append(1))
+    torch.distributed.init_process_group("gloo")
+    loader = torch.utils.data.DataLoader(range(64), num_workers=1, persistent_workers=True)
+    sum(loader), torch.distributed.barrier(), print("ready")
+    while not stops:
+        time.sleep(0.05)
+    time.sleep(1)
+    torch.save(sum(loader), f"{os.environ['RINGRAFT_CHECKPOINT_DIR']}/{os.environ['RANK']}")
+    print("saved"), torch.distributed.barrier(), sys.exit(143)
 """
 
 
