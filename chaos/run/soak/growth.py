@@ -21,8 +21,10 @@ from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from typing import Final, NamedTuple
 
+from ringraft.api.server.visibility.files import NOTED_MAX
 from ringraft.api.server.visibility.receipts import REMEMBERED_MAX
 from ringraft.consensus.snapshot.coordinator import LOG_BYTES_MAX, TRAILING_BYTES_MAX
+from ringraft.data.file_set import NAME_BYTES
 from ringraft.data.objects.index import RECENT_BYTES, RECENT_MAX, SHARDS
 from ringraft.duties.retention import games_retention_s
 from ringraft.settings.tree import Settings
@@ -174,7 +176,7 @@ def resources(month: Settings) -> list[Resource]:
     lists, index = Term(Part.LISTS_IN_MEMORY, listed), Term(Part.INDEX, stored)
     ratings = [Term(Part.RATINGS), Term(Part.RESULTS)]
     recent, raft_log = SHARDS * RECENT_MAX * RECENT_BYTES, LOG_BYTES_MAX + TRAILING_BYTES_MAX
-    receipts = REMEMBERED_MAX * RECEIPT_BYTES
+    privacy = REMEMBERED_MAX * RECEIPT_BYTES + NOTED_MAX * NAME_BYTES
     leader = [Term(Part.LEADER_RESIDENT), Term(Part.LEADER_OBJECTS, queued), lists, index]
     follower = [Term(Part.FOLLOWER_RESIDENT), Term(Part.FOLLOWER_OBJECTS, queued), lists]
     logs = raft_log + 2 * month.raft.segment_bytes + (FILES_KEPT + 1) * FILE_BYTES_MAX
@@ -183,8 +185,8 @@ def resources(month: Settings) -> list[Resource]:
     uploads = [Term(Part.BACKUP_BLOCKS, ITEMS, 2), Term(Part.BACKUP_LISTS, queued, backups), *states(backups)]
     cached = Term(Part.WORKER_CACHE, CACHED_FILES + items_in(3600) / WORKERS)
     return [
-        Resource("leader's memory", 2 * GB, leader, raft_log + recent + receipts),
-        Resource("follower's memory", 2 * GB, follower, raft_log + receipts),
+        Resource("leader's memory", 2 * GB, leader, raft_log + recent + privacy),
+        Resource("follower's memory", 2 * GB, follower, raft_log + privacy),
         Resource("state", 500 * MB, states(1)),
         Resource("archive", 4 * GB, [Term(Part.ARCHIVE, unfolded), *ratings]),
         Resource("ratings", GB, ratings),

@@ -32,6 +32,7 @@ CONSTANTS: Final[dict[str, dict[str, float]]] = {
     "ringraft.duties.opener": {"OPEN_MS_MIN": 1000},
     # Output is still forwarded, and fetched at a start. A round in the seconds of folding would bring it back.
     "ringraft.api.app": {"ELO_SYNC_S": 5.0, "OUTPUT_SYNC_S": 86_400.0},
+    "ringraft.api.server.visibility.files": {"NOTED_MAX": 16},
     "ringraft.api.server.visibility.receipts": {"REMEMBERED_MAX": 16},
     "ringraft.state.training.exclusions": {"PAGES_SPARE": 0},
     "ringraft.state.cluster.decide.audit": {"AUDIT_MAX": 4},
