@@ -10,7 +10,7 @@ from ringraft.api.training.loops import Loops
 from ringraft.api.training.progress import RUNS_MAX
 from ringraft.auth import problems as errors
 from ringraft.auth.principals import Role
-from ringraft.base.schema import NAME, Array
+from ringraft.base.schema import NAME_CHARS_MAX, Array, String
 from ringraft.games.outcomes import failure_lines
 from ringraft.problems.problem import ERROR, INFO, WARNING, Problem, Severity
 from ringraft.requests.runs import (
@@ -22,6 +22,8 @@ from ringraft.responses.training import Loop, RunTrouble
 from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.training.history.experiments import newest_loop
 
+LISTED_NAME = String(NAME_CHARS_MAX, 1, r"^[ -+\--~]+$", "printable characters")
+"""A name without a comma, which separates the elements of a list in a query."""
 PAUSING = (Kind.MODELS_COLLAPSED, Kind.NOT_IMPROVING)
 """These problems say so if their loop has paused itself."""
 
@@ -75,7 +77,7 @@ def routes() -> list[Route]:
             "training",
             doc="These are the problems of each run and of its newest loop, and what that loop's status adds to them. "
             "A wait for other work's end is none.",
-            query=TroublesQuery.schema(configs=Array(NAME, RUNS_MAX)),
+            query=TroublesQuery.schema(configs=Array(LISTED_NAME, RUNS_MAX)),
             answers=[Answer(200, "For each run, the worst come first.", Items[RunTrouble])],
             problems=("conflict",),
             consistency=Consistency.LEADER,
