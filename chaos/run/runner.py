@@ -245,7 +245,8 @@ class Runner:
 
     async def _inject(self, cluster: ClusterUnderTest, client: Client, context: WorkloadContext) -> None:
         """Execute the schedule, and repeat it while too little has happened. The checks cover all repeats."""
-        await self._run_schedule(cluster)
+        assert self.schedule is not None
+        await self._run_schedule(cluster, self.schedule)
         for repeat in range(1, REPEATS_MAX + 1):
             lacks_replacement = "membership" in self.plan.workloads and not any(self._voters_removed())
             lacks_items = "queue" in self.plan.workloads and len(context.known) < ACKNOWLEDGED_MIN
@@ -254,13 +255,12 @@ class Runner:
             self.outcome.notes["schedule repeats"] = repeat
             await wait_listening(cluster.nodes, LoadAwareTimeout(READY_S, cluster.pids))
             await wait_serving(client, LoadAwareTimeout(SERVE_S, cluster.pids))
-            await self._run_schedule(cluster)
+            await self._run_schedule(cluster, _replacing_first(self.schedule) if lacks_replacement else self.schedule)
 
-    async def _run_schedule(self, cluster: ClusterUnderTest) -> None:
+    async def _run_schedule(self, cluster: ClusterUnderTest, schedule: Schedule) -> None:
         """Execute the schedule, and keep the load running for its full duration."""
-        assert self.schedule is not None
-        end_s = now_s() + self.schedule.seconds
-        await ScheduleRunner(self.schedule, cluster, on_event=self._on_event).run()
+        end_s = now_s() + schedule.seconds
+        await ScheduleRunner(schedule, cluster, on_event=self._on_event).run()
         await asyncio.sleep(max(0.0, end_s - now_s()))
 
     def _enter(self, phase: str) -> None:
@@ -399,3 +399,16 @@ async def _first_failure(injecting: asyncio.Task[None], workload_tasks: list[asy
         if not injecting.done():
             injecting.cancel()
             await asyncio.gather(injecting, return_exceptions=True)
+
+
+def _replacing_first(schedule: Schedule) -> Schedule:
+    """Begin the first replacement at once, and end it as before.
+
+    A cluster refuses a removal while another voter is down. On a slow machine, that may hold for all of a schedule's.
+    """
+    faults = list(schedule.faults)
+    for number, fault in enumerate(faults):
+        if fault.name == Replace.name:
+            faults[number] = replace(fault, at_s=0.0, for_s=fault.at_s + fault.for_s)
+            break
+    return schedule.with_faults(faults)
