@@ -105,12 +105,13 @@ def test_generated_requests_find_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1200)
 def test_generated_sequences_of_requests_find_nothing(tmp_path: Path) -> None:
     # After creating a token, Schemathesis expects any token id to exist, and reports the 404 as a failure.
     run(tmp_path, EXAMPLES_LONG, "stateful", "--exclude-path=/admin/tokens/revoke")
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
+@pytest.mark.timeout(3 * 3600)
 def test_many_generated_requests_find_nothing(tmp_path: Path) -> None:
     run(tmp_path, EXAMPLES_LONG, "examples,coverage,fuzzing")

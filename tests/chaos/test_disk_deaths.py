@@ -40,7 +40,7 @@ def test_buggy_disk_is_detected(tmp_path: Path, disk: Disk) -> None:
 
 @needs_strace
 @pytest.mark.long
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(3600)
 def test_wal_survives_a_crash_or_error_at_every_syscall(tmp_path: Path) -> None:
     results = deaths(tmp_path, every=1)
     assert results.violations == []

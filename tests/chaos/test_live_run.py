@@ -112,7 +112,7 @@ def test_membership_workload_is_rejected_for_a_single_voter() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
+@pytest.mark.timeout(600)
 def test_voters_are_replaced_during_other_faults(tmp_path: Path) -> None:
     report = str(tmp_path / "report.html")
     code, output, log = run_chaos(

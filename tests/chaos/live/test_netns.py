@@ -17,6 +17,7 @@ from chaos.live.netns import Netns
 from chaos.nemesis.base import ClusterUnderTest, Nemesis
 from chaos.nemesis.catalogue import CATALOGUE
 from chaos.nemesis.disks import FullDisk, KillAtSyscall, PowerCut, ReadOnlyDisk, SlowSync, SyscallError
+from chaos.nemesis.networks import BandwidthLimit
 from chaos.nemesis.runner import ScheduleRunner
 from chaos.nemesis.schedule import Schedule, ScheduledFault
 from tests.waiting import leave_time_async, until
@@ -41,7 +42,6 @@ FAULTS = (
     fault(0.9, 1.2, "slow_cpu", targets=["n1"], share=0.05),
     fault(1.2, 0.3, "freeze", targets=["n2", "n3"]),
     fault(1.6, 0.5, "resets", targets=["n1"], every_s=0.1),
-    fault(1.6, 1.5, "narrow", targets=["n2"], kbit_per_s=8),
     fault(2.2, 2.0, "out_of_memory", targets=["n3"]),
     fault(3.3, 0.6, "reject", targets=["n1"]),
 )
@@ -53,6 +53,15 @@ async def add_items(cluster: ClusterUnderTest) -> None:
         for name in cluster.voters:
             await cluster.request(name, "POST", "/work/add", {"work_type": "test", "config": {"x": "x" * 50_000}})
         await leave_time_async(0.02, for_="the nodes to work")
+
+
+async def packets_held_of_a_large_answer(cluster: ClusterUnderTest) -> int:
+    """A follower's own traffic may fit the burst that a limit of bandwidth allows."""
+    narrow = BandwidthLimit(("n2",), kbit_per_s=8)
+    await narrow.start(cluster)
+    await cluster.request("n2", "GET", "/openapi.json")
+    await narrow.heal(cluster)
+    return narrow.effect().count
 
 
 @pytest.mark.long
@@ -71,6 +80,7 @@ async def test_network_and_resource_faults_have_an_effect(tmp_path: Path) -> Non
             effects = {event.fault.describe(): event.effect for event in runner.events}
             assert runner.problems() == [], effects
             await until(cluster.leader)
+            await until(lambda: packets_held_of_a_large_answer(cluster))
             assert not +netns.network.held, "every cut is healed"
     assert list(groups.ROOT.glob(f"*/{PREFIX}-*")) == []
 
