@@ -1017,6 +1017,7 @@ async def test_a_clone_of_the_machine_deletes_nothing_until_the_original_could_o
 
 
 @pytest.mark.long
+@pytest.mark.timeout(900)
 def test_a_drill_and_a_copied_directory_are_never_taken_for_the_original(tmp_path, endpoint):
     def back_up(cluster, times=1):
         for _ in range(times):

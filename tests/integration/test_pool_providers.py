@@ -53,7 +53,8 @@ def test_a_pool_serves_an_endless_loop_through_a_lost_machine_and_a_killed_leade
         cluster.add_game("ever")
         cluster.add_pool(**provider.fields, worker=WORKER)
         assert provider.labels() == []
-        loop = cluster.start_loop("ever", "endless=true", "num_games=16")
+        # While self-play waits for a training, the pool would rightly give back a machine that is still starting.
+        loop = cluster.start_loop("ever", "endless=true", "num_games=16", "lead_games=0")
         first = wait_for(lambda: len(found := cluster.running()) == 2 and found)
         cluster.until(loop, lambda report: report["generation"] >= 2)
 
