@@ -12,6 +12,7 @@ import pytest
 
 from tests.integration.cluster import Cluster
 from tests.loopback_only import loopback_only
+from tests.waiting import HANG_S
 
 SECRET = "correct-horse-battery-staple-0123456789"
 SEED = 20_260_131
@@ -68,6 +69,7 @@ def command(url: str, examples: int, phases: str, *more: str) -> list[str]:
         f"--max-examples={examples}",
         f"--phases={phases}",
         f"--seed={SEED}",
+        f"--request-timeout={HANG_S}",
         # This route would stop the node under test.
         "--exclude-path=/admin/shutdown",
         # The node would run ssh or Apprise on a generated slurm.ssh or notification URL, and wait for it.
