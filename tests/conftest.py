@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -120,8 +121,8 @@ def outside_the_checkout() -> Iterator[None]:
         yield
 
 
-FROZEN_BASELINE = pytest.StashKey[int]()
-"""How many objects survived the last full collection."""
+BLOCKS_BASELINE = pytest.StashKey[int]()
+"""How many blocks of memory were in use after the last full collection."""
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -132,15 +133,16 @@ def free_stopped_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
     ``gc.freeze`` (``ringraft/node/gc.py``), which also freezes the nodes of earlier tests.
 
     Objects that exist before the file's tests stay frozen during them, so that collections do not scan every test. A
-    full scan takes most of a second, so it is done only when the number of frozen objects has doubled.
+    full scan takes seconds, so it is done only when the memory in use has doubled. ``gc.get_freeze_count`` cannot say
+    when that is, because it visits every object too.
     """
     gc.freeze()
-    baseline = request.config.stash.setdefault(FROZEN_BASELINE, gc.get_freeze_count())
+    baseline = request.config.stash.setdefault(BLOCKS_BASELINE, sys.getallocatedblocks())
     yield
     web_app._cached_build_middleware.cache_clear()
-    if gc.get_freeze_count() > 2 * baseline:
+    if sys.getallocatedblocks() > 2 * baseline:
         gc.unfreeze()
-        del request.config.stash[FROZEN_BASELINE]
+        del request.config.stash[BLOCKS_BASELINE]
     gc.collect()
 
 
