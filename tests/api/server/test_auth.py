@@ -272,7 +272,8 @@ class Broken(Credentials):
         self._fault = fault
 
     def principal(self, authorization: str | None) -> Principal | None:
-        raise self._fault
+        # Each raise would lengthen the traceback, which the node logs for every route.
+        raise self._fault.with_traceback(None)
 
 
 FAULTS = [RuntimeError("no key"), OSError("no clock"), KeyError("x"), ZeroDivisionError()]
