@@ -16,6 +16,7 @@ import ctypes
 import fnmatch
 import os
 import shutil
+import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -73,7 +74,7 @@ def _environment(top: Path) -> dict[str, str]:
     found = {name: value for name, value in isolated_environment(home).items() if not name.startswith(HIDDEN_VARIABLES)}
     # Slurm's commands find an empty configuration in place of the machine's own.
     found |= {"TMPDIR": str(top), "PYTHONPATH": str(ROOT), "SLURM_CONF": os.devnull}
-    found.setdefault("PATH", os.defpath)
+    found["PATH"] = _path_without_shim(found.get("PATH", os.defpath), top)
     # These things in the user's home directory are tools: the S3 server, Kubernetes, and the package index's address.
     if not shutil.which("weed") and (weed := find_weed()):
         found["PATH"] += f"{os.pathsep}{Path(weed).parent}"
@@ -89,6 +90,18 @@ def _environment(top: Path) -> dict[str, str]:
     if venv := os.environ.get("RINGRAFT_VENV"):
         found["RINGRAFT_VENV"] = os.path.abspath(venv)
     return found
+
+
+def _path_without_shim(path: str, directory: Path) -> str:
+    """Return a PATH on which ``python3`` is the interpreter that it would start in this directory.
+
+    The tests run it hundreds of times, and a version manager's script takes five times as long as Python's own start.
+    """
+    if (command := shutil.which("python3", path=path)) is None:
+        return path
+    words = [command, "-c", "import sys; print(sys.executable)"]
+    interpreter = Path(subprocess.run(words, cwd=directory, capture_output=True, text=True).stdout.strip() or command)
+    return path if interpreter.parent == Path(command).parent else f"{interpreter.parent}{os.pathsep}{path}"
 
 
 def _enter_mount_namespace(may_change_host: bool) -> bool:

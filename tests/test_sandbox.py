@@ -159,3 +159,10 @@ def test_no_test_starts_ringraft_in_the_checkout():
 def test_the_sandbox_has_a_path_even_if_the_user_has_none(tmp_path, monkeypatch):
     monkeypatch.delenv("PATH")
     assert _environment(tmp_path)["PATH"].startswith(os.defpath)
+
+
+def test_programs_start_python_without_a_version_managers_script(tmp_path, monkeypatch):
+    (shim := tmp_path / "python3").write_text(f'#!/bin/sh\nexec "{sys.executable}" "$@"\n')
+    shim.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert _environment(tmp_path)["PATH"].split(os.pathsep)[:2] == [str(Path(sys.executable).parent), str(tmp_path)]
