@@ -20,7 +20,6 @@ import pytest
 from tests.waiting import HANG_S, until
 
 FLAGS = (
-    "--headless=new",
     # Tests run as root in containers, where Chromium's sandbox does not work.
     "--no-sandbox",
     "--disable-dev-shm-usage",
@@ -45,8 +44,9 @@ POINT = """(selector, share) => {
     return dot && {x: dot.x + dot.width / 2, y: dot.y + dot.height / 2};
 }"""
 """uPlot marks the point under the pointer with an element."""
-chromium = shutil.which("chromium")
-needs_chromium = pytest.mark.skipif(chromium is None, reason="chromium is not installed (apt-get install chromium)")
+chromium = shutil.which("chromium-headless-shell")
+"""The whole browser also renders its own tabs and menus, which costs more than the pages do."""
+needs_chromium = pytest.mark.skipif(chromium is None, reason="no browser (apt-get install chromium-headless-shell)")
 
 
 class Page:
@@ -96,7 +96,7 @@ class Page:
             target = await self.send("Target.createTarget", url="about:blank")
             attached = await self.send("Target.attachToTarget", targetId=target["targetId"], flatten=True)
             self._session = attached["sessionId"]
-            for domain in ("Page", "Runtime", "Log", "Network", "Accessibility"):
+            for domain in ("Page", "Runtime", "Log", "Network"):
                 await self.send(f"{domain}.enable")
         reply = await self.send("Page.navigate", url=url)
         assert "errorText" not in reply, (url, reply)
