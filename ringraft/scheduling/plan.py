@@ -262,8 +262,9 @@ class _Pass:
         for loop_id, work in self._snapshot.places_between_stages():
             worker = self._snapshot.worker(work.worker)
             worker.soon.add(work)
-            if work.length is Length.STAGE:
-                worker.dealt_stages.append(work)
+            worker.arriving.append(work)
+            for level in levels_of(work.party):
+                self._snapshot.held[level] += work.size
             self._plan.kept[worker.name] = loop_id
 
     def _finish_stops(self) -> None:
@@ -383,7 +384,7 @@ class _Pass:
         if fits_without([]):
             return None if worker.now.fits(work) else Place(worker)
         in_way: list[Work] = []
-        staying = (other for other in (*worker.running, *worker.dealt_stages) if other not in worker.soon.gone)
+        staying = (other for other in (*worker.running, *worker.arriving) if other not in worker.soon.gone)
         for victim in self._by_price(item, staying):
             if self._may_take(item, victim, [*taken, *in_way], is_begun):
                 in_way.append(victim)
@@ -460,6 +461,8 @@ class _Pass:
         return 0 < margin <= item.priority - job.priority and (work.is_loop_stage or not work.key.source)
 
     def _wait_for(self, victim: Work, item: Candidate) -> Length:
+        if victim.item is None:
+            return max(victim.length, Length.STAGE)  # An engine that is yet to start cannot be stopped.
         return Length.ENGINE if self._preempts(item, victim) else victim.length
 
     def _by_price(self, item: Candidate, victims: Iterable[Work]) -> list[Work]:
@@ -528,7 +531,7 @@ class _Pass:
             for room in (rooms := _rooms_for(worker, work)):
                 room.add(work)
             if work.length is Length.STAGE and (worker.later is None or len(rooms) > 1):
-                worker.dealt_stages.append(work)
+                worker.arriving.append(work)
             if decision.action is Action.START:
                 worker.now.add(work)
                 self._claimed += worker is self._claimer

@@ -53,10 +53,12 @@ class Worker:
         self.reserved_priority = -1
         self.promised: list[Work] = []
         """The items that are to start here after a stop or a wait."""
-        self.dealt_stages: list[Work] = []
-        """The items of loops and campaigns that the pass has put here. A later item waits for them as if they ran."""
         self.has_refused = False
         """Whether an item would start here if it were not for those."""
+        self._proposed = [work for proposal in memory.proposals for work in proposal.starts if work.worker == name]
+        self.arriving = self._proposed.copy()
+        """What a claim is being granted, the places that loops keep, and the items of loops and campaigns that the pass
+        has put here. A later item waits for them as if they ran."""
 
     # -- what it could run -------------------------------------------------------------------------------------
 
@@ -183,10 +185,9 @@ class Worker:
             if (limit := limit_of(tables, name, work_type)) is not None
         }
         load = tables.indexes.loads.get(name)
-        starting = [work for proposal in self._memory.proposals for work in proposal.starts if work.worker == name]
-        slots = min(self._count_free_slots(len(starting)), room_for(tables, name))
+        slots = min(self._count_free_slots(len(self._proposed)), room_for(tables, name))
         room = Room(self.capabilities, load.copy() if load else Load(), slots, limits)
-        for work in starting:
+        for work in self._proposed:
             room.add(work)
         return room
 

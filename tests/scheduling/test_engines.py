@@ -384,6 +384,33 @@ def test_a_lost_engine_starts_again_with_the_newest_code():
     assert again[0] == lost[0] and fleet.ask(again) == "next"
 
 
+def claim_is_on_its_way(fleet):
+    assert fleet.chosen(ops.Claim("w", None, 1, None, None)).picks
+
+
+def place_is_kept(fleet):
+    fleet.done(ops.Add(match(requirements=gpus(1))))
+    [lease] = fleet.start("w", "evaluation")
+    fleet.done(ops.Renew("w", (ops.LeaseRef(*lease, has_exited=True),)))
+    assert fleet.view().kept
+
+
+@pytest.mark.parametrize("let_work_arrive", [claim_is_on_its_way, place_is_kept])
+def test_no_job_passes_a_large_one_while_other_work_is_about_to_start(let_work_arrive):
+    fleet = Fleet(0)
+    fleet.join("w", capabilities=msgpack.packb({"gpus": [{"name": "A100", "vram_gb": 80}] * 8}), slots=16)
+    fleet.done(ops.Add(new_item("long", work_type="job", requirements=gpus(1)), by="alice"))
+    fleet.claim_on("w")
+    fleet.add_run("a")
+    add_version(fleet, b"1", 1)
+    running = [fleet.claim_on("w") for _ in range(6)]
+    let_work_arrive(fleet)
+    for name, count in (("large", 8), ("small", 1)):
+        fleet.done(ops.Add(new_item(name, work_type="job", requirements=gpus(count)), by="alice"))
+    assert [fleet.ask(lease, slots=16) for lease in running] == ["next"] * len(running)
+    assert "for it: it waits for the end of long of alice" in fleet.why("large")["reasons"][0]["detail"]
+
+
 def test_a_loop_keeps_its_gpu_while_a_stage_without_one_has_the_cpus():
     fleet = Fleet(0)
     fleet.join("w", capabilities=msgpack.packb({"gpus": [{"name": "A100", "vram_gb": 80}] * 2, "cpus": 8}), slots=8)
